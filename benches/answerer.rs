@@ -65,7 +65,7 @@ async fn serve(address: String) -> ExitCode {
                 return ExitCode::FAILURE;
             }
         };
-        let mut session = Session {
+        let mut session = AnsweringSession {
             state: Rc::clone(&state),
             address: address.clone(),
             out: BytesMut::new(),
@@ -126,7 +126,7 @@ struct Outbox {
     notify: Notify,
 }
 
-struct Session {
+struct AnsweringSession {
     state: Rc<RefCell<State>>,
     address: String,
     out: BytesMut,
@@ -135,7 +135,7 @@ struct Session {
     outbox: Rc<Outbox>,
 }
 
-impl Session {
+impl AnsweringSession {
     fn reply(&mut self, reply: &Reply) {
         frame::put(&mut self.out, REPLY_KIND, reply, &[]);
     }

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use divan::Bencher;
 use divan::counter::ItemsCount;
 
-use restante_client::session::{Next, Output, Response, SendAttempt, Session};
+use restante_client::session::{ClientSession, Next, Output, Response, SendAttempt};
 use restante_client::{ClientSettings, Message};
 use restante_proto::limits;
 use restante_proto::request::command::{self, Command};
@@ -34,7 +34,7 @@ fn name(text: &str) -> Name {
 
 /// A session connected to a scripted server.
 struct Attached {
-    session: Session,
+    session: ClientSession,
     /// The key of the producer or consumer.
     key: usize,
     done: u64,
@@ -48,7 +48,7 @@ fn reply(reply: &Reply, contents: &[u8]) -> Frame {
 }
 
 /// Drains the session's output and returns the last request id in it.
-fn transmitted(session: &mut Session) -> Option<RequestId> {
+fn transmitted(session: &mut ClientSession) -> Option<RequestId> {
     let mut out = BytesMut::new();
     session.transmit(NOW, &mut out);
     if out.starts_with(&CLIENT_MAGIC) {
@@ -65,8 +65,8 @@ fn transmitted(session: &mut Session) -> Option<RequestId> {
 }
 
 /// Connects a session, makes one request and feeds it the reply.
-fn attached(ask: impl FnOnce(&mut Session), answer: impl FnOnce(RequestId) -> Reply) -> Attached {
-    let mut session = Session::new(ClientSettings::new(["a:1"]), [3; 32]);
+fn attached(ask: impl FnOnce(&mut ClientSession), answer: impl FnOnce(RequestId) -> Reply) -> Attached {
+    let mut session = ClientSession::new(ClientSettings::new(["a:1"]), [3; 32]);
     session.tick(NOW);
     session.connected(NOW);
     transmitted(&mut session);

@@ -4,7 +4,7 @@
 
 use bytes::{Bytes, BytesMut};
 use divan::counter::ItemsCount;
-use restante_proto::messaging::consumer::{Attach, Attached, Link};
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerLink};
 use restante_proto::messaging::sharing::Target;
 use restante_proto::request::command::Command;
 use restante_proto::request::operation::Outcome;
@@ -84,7 +84,7 @@ fn ready() -> (StateMachine, ProducerId, Vec<RegistrationId>) {
                 opened = Some(producer)
             }
             Effect::Responded {
-                response: Response::Attached(Attached { link: Link { consumer: registration, .. }, .. }),
+                response: Response::Attached(Attached { link: ConsumerLink { consumer: registration, .. }, .. }),
                 ..
             } => registrations.push(registration),
             _ => {}

@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use restante_proto::messaging::consumer::{Attach, Attached, Link};
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerLink};
 use restante_proto::request::command::{self, Command, Headers};
 use restante_proto::request::operation::Outcome;
 use restante_proto::request::samples;
@@ -218,7 +218,7 @@ impl Raw {
         self.answer("an attachment", &command, &[], |reply| match reply {
             Reply::Attached {
                 request_id: n,
-                attached: Attached { link: Link { consumer: registration, epoch, .. }, acked, .. },
+                attached: Attached { link: ConsumerLink { consumer: registration, epoch, .. }, acked, .. },
             } if *n == request_id => Some((*registration, *epoch, *acked)),
             _ => None,
         })

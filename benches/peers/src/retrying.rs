@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use restante_bench::{Consumer, Name, Producer, PublishAck, Sink, Target, Workload};
+use restante_bench::{ConsumerTask, Name, Producer, PublishAck, Sink, Target, Workload};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -67,7 +67,7 @@ impl Target for Retrying {
         Ok(Box::new(RetryingProducer(messages)))
     }
 
-    async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
+    async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<ConsumerTask> {
         let start = Instant::now();
         loop {
             // A broker without a leader may drop the request, so early attempts time out quickly. Later ones allow

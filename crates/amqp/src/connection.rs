@@ -1,4 +1,4 @@
-//! Serves one connection: moves bytes and events between the socket, the broker and the [`Session`].
+//! Serves one connection: moves bytes and events between the socket, the broker and the [`AmqpSession`].
 
 use std::pin::pin;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::codec::{self, Frame};
 use crate::failure::{Code, Failure};
 use crate::handshake::{self, Accepted};
 use crate::negotiation;
-use crate::session::{Answer, Call, Ending, Fetched, Session, Terms};
+use crate::session::{AmqpSession, Answer, Call, Ending, Fetched, Terms};
 
 /// How long the publishes of an ending connection may make no progress. It outlasts an election.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(12);
@@ -43,7 +43,7 @@ pub async fn serve(broker: &Broker, prefix: Bytes, connection: Connection) {
         Ok(accepted) => accepted,
         Err(rejection) => return Box::pin(output.close(rejection, input)).await,
     };
-    let mut session = Box::new(Session::new(Terms {
+    let mut session = Box::new(AmqpSession::new(Terms {
         negotiated: accepted.negotiated.clone(),
         connection: accepted.connection.id(),
         server: broker.settings().name.clone(),
@@ -66,7 +66,7 @@ pub async fn serve(broker: &Broker, prefix: Bytes, connection: Connection) {
 }
 
 /// Writes the rest of the output, and closes the socket.
-async fn close_socket(session: &mut Session, mut input: Input, mut output: Output) {
+async fn close_socket(session: &mut AmqpSession, mut input: Input, mut output: Output) {
     while !session.output().is_empty() {
         if !matches!(runtime::timeout(CLOSE_TIMEOUT, output.write(session.output())).await, Ok(Ok(()))) {
             return;
@@ -95,7 +95,7 @@ type Answered = Result<(Answer, Permit), ErrorCode>;
 /// The state of an open connection, besides its socket.
 struct Driver<'a> {
     accepted: &'a Accepted,
-    session: &'a mut Session,
+    session: &'a mut AmqpSession,
     peer: &'a str,
     submitter: Submitter<'a>,
     calls: FuturesUnordered<BoxFuture<'a, (u16, Answered)>>,
@@ -113,7 +113,7 @@ struct Driver<'a> {
 }
 
 impl<'a> Driver<'a> {
-    fn new(accepted: &'a Accepted, session: &'a mut Session, peer: &'a str) -> Self {
+    fn new(accepted: &'a Accepted, session: &'a mut AmqpSession, peer: &'a str) -> Self {
         let now = runtime::now();
         Self {
             accepted,

@@ -29,5 +29,5 @@ pub use plan::{BATCH_PAIRS, BATCHES_IN_FLIGHT, Plan, WORKER_PREFETCH, WORKERS, W
 pub use restante::{PERMISSIONS, Restante};
 pub use restante_proto::Name;
 pub use sink::Sink;
-pub use target::{BatchAck, Cluster, Consumer, Producer, PublishAck, Target};
+pub use target::{BatchAck, Cluster, ConsumerTask, Producer, PublishAck, Target};
 pub use workloads::Bench;

@@ -22,7 +22,7 @@ use tokio::sync::OnceCell;
 use crate::common::unique_names;
 use crate::plan::{Plan, RESULT_BYTES, WORKER_PREFETCH, Workload};
 use crate::sink::Sink;
-use crate::target::{BatchAck, Consumer, Producer, PublishAck, Target};
+use crate::target::{BatchAck, ConsumerTask, Producer, PublishAck, Target};
 
 /// What the workloads need. The names of their clients, queues and topics start with `bench-`, and in a topic pattern a
 /// wildcard is a whole level.
@@ -222,7 +222,7 @@ impl Target for Restante {
         Ok(Box::new(RestanteProducer { client, producer, workload, plan, index: index as u64, sent: 0 }))
     }
 
-    async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
+    async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<ConsumerTask> {
         // A connection closes when its last handle is dropped.
         let client = match self.workload {
             Workload::W8 => self.shared(index).await?.clone(),
@@ -231,7 +231,7 @@ impl Target for Restante {
         Ok(match Kind::of(self.workload) {
             Kind::Inbox => {
                 let mut consumer = client.consume(inbox, self.prefetch()).await?;
-                Consumer::spawn_graceful(|mut stopped| async move {
+                ConsumerTask::spawn_graceful(|mut stopped| async move {
                     while let Some(batch) = until(&mut stopped, consumer.next_batch(BATCH_SIZE)).await? {
                         sink.receive_all(batch.iter().map(|message| &message.payload[..]));
                         batch.ack();
@@ -242,7 +242,7 @@ impl Target for Restante {
             Kind::Queue => {
                 let mut consumer = client.queue(inbox).consume(self.prefetch()).await?;
                 let keeps_results = self.keeps_results();
-                Consumer::spawn_graceful(|mut stopped| async move {
+                ConsumerTask::spawn_graceful(|mut stopped| async move {
                     while let Some(first) = until(&mut stopped, consumer.next()).await? {
                         let jobs = with_ready(first, || consumer.next().now_or_never().flatten())?;
                         sink.receive_all(jobs.iter().map(|job| &job.payload[..]));
@@ -256,7 +256,7 @@ impl Target for Restante {
             }
             Kind::Topic => {
                 let mut reader = client.topic(inbox).read(Start::Earliest).await?;
-                Consumer::spawn_graceful(|mut stopped| async move {
+                ConsumerTask::spawn_graceful(|mut stopped| async move {
                     while let Some(first) = until(&mut stopped, reader.next()).await? {
                         let events = with_ready(first, || reader.next().now_or_never().flatten())?;
                         sink.receive_all(events.iter().filter_map(|event| match event {

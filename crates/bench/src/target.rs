@@ -42,7 +42,7 @@ pub trait Target: Send + Sync {
 
     /// Attaches a consumer, which passes each message to `sink` and then acks it, and reconnects by itself. `index`
     /// selects the server, round-robin. After a restart, this waits for the servers.
-    async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer>;
+    async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<ConsumerTask>;
 
     /// Returns the number of unacked messages in these inboxes, or 0 if the broker does not report it.
     async fn backlog(&self, inboxes: &[Name]) -> Result<u64>;
@@ -80,12 +80,12 @@ pub trait Producer: Send {
 
 /// A running consumer task. Dropping the handle tells the task to stop.
 #[derive(Debug)]
-pub struct Consumer {
+pub struct ConsumerTask {
     stop: oneshot::Sender<()>,
     task: JoinHandle<Result<()>>,
 }
 
-impl Consumer {
+impl ConsumerTask {
     /// Runs `task` until the consumer is stopped, and then cancels it.
     pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> Self {
         Self::spawn_graceful(async |stopped| {

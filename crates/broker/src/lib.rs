@@ -1,7 +1,7 @@
 //! The broker core of Restante: a replicated message store behind one API for every protocol.
 //!
 //! [`Broker::open`] returns a [`Broker`] handle and the [`Supervisor`] that drives it. A protocol adapter turns what a
-//! client presents into a [`Caller`], and with that opens a [`Session`] per request, or a [`Pipeline`] per long-lived
+//! client presents into a [`Caller`], and with that opens a [`RequestSession`] per request, or a [`Pipeline`] per long-lived
 //! connection. Every operation of either passes one private gate, which validates it, authorizes it and applies
 //! backpressure. Adapters cannot reach a running server's state or locks.
 //!
@@ -19,7 +19,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `adapter` | [`Publisher`], [`Consumers`] and what else protocol adapters share |
-//! | `api` | [`Broker`], [`Caller`], [`Session`], [`Pipeline`] and the gate |
+//! | `api` | [`Broker`], [`Caller`], [`RequestSession`], [`Pipeline`] and the gate |
 //! | [`buffered`] | the socket buffers of the MQTT and AMQP adapters |
 //! | `auth` | verifies credentials; the audit log, and the log of MQTT and AMQP incidents |
 //! | `lifecycle` | assembles and runs the parts; restarts them after a quarantine |
@@ -72,7 +72,7 @@ mod request_error;
 mod task;
 mod trace;
 
-pub use adapter::consumer::Consumer;
+pub use adapter::consumer::AdapterConsumer;
 pub use adapter::consumers::{ConsumerEvent, Consumers};
 pub use adapter::driver::{InputPermit, OutputPermits, Submitter, finish};
 pub use adapter::publisher::{Published, Publisher};
@@ -91,7 +91,7 @@ pub use api::receiving::transfer::Transfer;
 pub use api::security::caller::Caller;
 pub use api::sending::request_reply::{ReplyInbox, RequestOutcome, request_headers};
 pub use api::sending::send::{Outcomes, Placement, ReceiptEntry, Sent};
-pub use api::session::Session;
+pub use api::session::RequestSession;
 pub use api::supervisor::Supervisor;
 pub use audit_text::AUDIT_TARGET;
 pub use auth::hashes::generate_password;

@@ -23,7 +23,7 @@ use crate::transport::base_path::{self, Target};
 use crate::transport::context::{Context, UpgradeSlot};
 use crate::transport::forwarded::Forwarded;
 use crate::transport::io::{Io, Timer};
-use crate::transport::link::Link;
+use crate::transport::link::ConnectionState;
 use crate::transport::request_id;
 use crate::{legacy, mqtt, pages, v1};
 
@@ -57,7 +57,7 @@ pub async fn serve(
     shutdown: WatchReceiver<bool>,
 ) -> std::io::Result<Option<Connection>> {
     let io = Io::new(prefix, connection.reader, connection.writer);
-    let link = Arc::new(Link::new(connection.peer, connection.tls));
+    let link = Arc::new(ConnectionState::new(connection.peer, connection.tls));
     let base = broker.settings().base_path.clone();
     let (upgrade, forwarded) = (UpgradeSlot::default(), Forwarded::default());
     let context =

@@ -1,7 +1,7 @@
 //! Restante's HTTP interface: the `/v1` API, the legacy routes, the console, metrics and health checks.
 //!
 //! The server's accept loop hands each HTTP connection to [`serve`]. hyper parses HTTP/1.1, axum routes requests, and
-//! the handlers translate them into calls on a [`restante_broker::Session`]. Sockets, timers and randomness come from
+//! the handlers translate them into calls on a [`restante_broker::RequestSession`]. Sockets, timers and randomness come from
 //! [`restante_runtime`], so the same code runs in the simulator.
 //!
 //! * `connection`: serves one connection and assembles the router.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use restante_proto::messaging::consumer::Link;
+use restante_proto::messaging::consumer::ConsumerLink;
 use restante_proto::wire::client::{ClientInfo, PresenceChange, PresenceEvent, SendFailure};
 use restante_proto::{NamespaceId, SendOutcome, Sequence};
 
@@ -68,7 +68,7 @@ fn describe_send(result: &Result<SendOutcome, SendFailure>) -> String {
     }
 }
 
-fn describe_link(place: &Place, link: &Link) -> String {
+fn describe_link(place: &Place, link: &ConsumerLink) -> String {
     if link.is_queue() {
         format!("consumer {} of {place}", link.consumer)
     } else {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::messaging::consumer::{Attached, Link};
+use restante_proto::messaging::consumer::{Attached, ConsumerLink};
 use restante_proto::messaging::session::Copied;
 use restante_proto::messaging::sharing::Address;
 use restante_proto::queue::{LeaseStatus, Tags};
@@ -278,9 +278,9 @@ pub enum Event {
     /// A lease ended. What becomes of the message follows.
     LeaseEnded { place: Place, consumer: ConsumerId, tag: Tag, lease: Lease, message: Arc<Message>, cause: Ending },
     /// The consumer of an inbox or a queue attached or resumed.
-    Attached { place: Place, link: Link, server: Option<Name>, resumed: bool },
+    Attached { place: Place, link: ConsumerLink, server: Option<Name>, resumed: bool },
     /// A consumer left its connection: it was lost, has ended or is resuming on another.
-    Disconnected { place: Place, link: Link, server: Name },
+    Disconnected { place: Place, link: ConsumerLink, server: Name },
     /// The consumer of an inbox detached.
     Detached { place: Place, epoch: Epoch },
     /// An epoch of an inbox ended, `by` a new one or with the registration.

@@ -6,7 +6,7 @@ use restante_model::{Model, Work, WorkReport, WorkReports, normalize};
 use restante_proto::job::{JobInfo, JobState};
 use restante_proto::limits::quota::ClusterQuota;
 use restante_proto::limits::usage::Resource;
-use restante_proto::messaging::consumer::{Attach, ConsumerLabel, ConsumerSource, Link, Transport};
+use restante_proto::messaging::consumer::{Attach, ConsumerLabel, ConsumerLink, ConsumerSource, Transport};
 use restante_proto::messaging::retention::Retention;
 use restante_proto::messaging::session::{Replay, SessionChange, SessionSubscription, Source, Will};
 use restante_proto::messaging::sharing::{Address, LastValue, SendOptions, Target, WhenFull};
@@ -251,7 +251,7 @@ fn changed_grace_period_still_excludes_an_outage() {
         label: ConsumerLabel::default(),
     };
     let attach = Attach::new(2, "jobs", source, Transport::Push("a"), 1);
-    let link = Link { consumer: Id::at(1, 1), epoch: Epoch(0), connection: attach.connection };
+    let link = ConsumerLink { consumer: Id::at(1, 1), epoch: Epoch(0), connection: attach.connection };
     let lost = Command::ConsumerLost { link, server: "a", closed_by_client: false };
     let (start, change) = ([grace(25).command(1), attach.at(Epoch(0)), lost], [grace(26).command(3)]);
     let both = check_entries([&start[..], &[], &change, &[Command::Tick]]);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use restante_model::Model;
 use restante_model::conformance::follow;
-use restante_proto::messaging::consumer::{Attach, ConsumerSource, Link, Transport};
+use restante_proto::messaging::consumer::{Attach, ConsumerLink, ConsumerSource, Transport};
 use restante_proto::messaging::session::{SessionChange, Will};
 use restante_proto::messaging::sharing::{LastValue, SendOptions, Target};
 use restante_proto::request::command::{Command, encode_content};
@@ -62,7 +62,7 @@ impl Log {
     }
 
     fn lose(&mut self, consumer: Id) {
-        let link = Link { consumer, epoch: Epoch(1), connection: 0 };
+        let link = ConsumerLink { consumer, epoch: Epoch(1), connection: 0 };
         self.apply(OTHER, &Command::ConsumerLost { link, server: "a", closed_by_client: false }, None);
     }
 
@@ -155,7 +155,7 @@ fn server_that_has_caught_up_names_the_time_of_its_failure() {
 fn report_of_a_lost_connection_does_not_confirm_a_publish() {
     let (mut log, consumer) = Log::with_device();
     log.publish(OTHER, Some("offline"), "second");
-    let link = Link { consumer, epoch: Epoch(1), connection: 0 };
+    let link = ConsumerLink { consumer, epoch: Epoch(1), connection: 0 };
     log.apply(FAILING, &Command::ConsumerLost { link, server: "a", closed_by_client: false }, None);
     log.expect("second", 1);
 }

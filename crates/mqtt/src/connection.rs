@@ -1,4 +1,4 @@
-//! Serves one connection: moves bytes and events between the socket, the pipeline and the [`Session`].
+//! Serves one connection: moves bytes and events between the socket, the pipeline and the [`MqttSession`].
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use restante_runtime::{BoxFuture, Connection, Instant, Probe, TlsInfo};
 use crate::codec::Encoder;
 use crate::failure::Failure;
 use crate::handshake::{self, Accepted, Refused};
-use crate::session::{Ending, Session};
+use crate::session::{Ending, MqttSession};
 use crate::statistics;
 
 /// How long a client may read nothing while there is output for it, or its Keep Alive if that is longer.
@@ -110,7 +110,7 @@ impl Idle {
 ///
 /// A client that has been silent since a failure of this server has probably given up on it. Without a Keep Alive silence means
 /// nothing, so `last_read` is then the time of the hangup.
-fn on_hangup(pipeline: &Pipeline, session: &mut Session, last_read: Instant) {
+fn on_hangup(pipeline: &Pipeline, session: &mut MqttSession, last_read: Instant) {
     if pipeline.failed_at(last_read).is_none() {
         pipeline.closed_by_client();
     }
@@ -148,7 +148,7 @@ async fn accept(
 struct Driver<'a> {
     caller: &'a Caller,
     pipeline: &'a Pipeline,
-    session: &'a mut Session,
+    session: &'a mut MqttSession,
     keep_alive: Option<Duration>,
     peer: &'a str,
     submitter: Submitter<'a>,
@@ -181,7 +181,7 @@ impl<'a> Driver<'a> {
     fn new(
         caller: &'a Caller,
         pipeline: &'a Pipeline,
-        session: &'a mut Session,
+        session: &'a mut MqttSession,
         keep_alive: Option<Duration>,
         peer: &'a str,
     ) -> Self {

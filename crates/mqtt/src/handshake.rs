@@ -24,7 +24,7 @@ use crate::abandonment::Unanswered;
 use crate::codec::{self, Encoder};
 use crate::failure::{Failure, reason_string};
 use crate::message::Message;
-use crate::session::{Ending, Session, TOPIC_ALIAS_MAX, Terms, expiry_ms};
+use crate::session::{Ending, MqttSession, TOPIC_ALIAS_MAX, Terms, expiry_ms};
 use crate::topic::topic_name;
 
 /// How long a CONNECT may take to arrive and be answered. Within it, a server without a leader waits for one.
@@ -42,7 +42,7 @@ const NAMESPACE_PROPERTY: &str = "namespace";
 pub(crate) struct Accepted {
     pub caller: Caller,
     pub pipeline: Pipeline,
-    pub session: Session,
+    pub session: MqttSession,
     /// The client's Keep Alive, unless that is 0.
     pub keep_alive: Option<Duration>,
     pub _permit: NamespacePermit,
@@ -308,7 +308,7 @@ async fn open(
     let aliases = connect.properties.topic_alias_max.unwrap_or(0).min(settings.mqtt.topic_aliases);
     let mut output = Encoder::new(connect.protocol, &connect.properties).with_aliases(aliases);
     output.put(v5::Connack { session_present: state.is_resumed, reason_code: Code::Success, properties });
-    let mut session = Session::new(terms, &state, output, runtime::now());
+    let mut session = MqttSession::new(terms, &state, output, runtime::now());
     if grants.silences_denials() {
         session.silence_denials();
     }

@@ -5,7 +5,7 @@ use restante_amqp::Negotiated;
 use restante_amqp::codec::{self, Decoded, Encoder, FRAME_BYTES_MIN, Frame};
 use restante_amqp::message::Stored;
 use restante_amqp::protocol::basic::parse_properties;
-use restante_amqp::session::{Answer, Call, Ending, Fetched, Session, Terms};
+use restante_amqp::session::{AmqpSession, Answer, Call, Ending, Fetched, Terms};
 use restante_broker::SessionEvent;
 use restante_proto::messaging::consumer::Attached;
 use restante_proto::request::command::{self, Command};
@@ -30,7 +30,7 @@ pub fn amqp(data: &[u8]) {
     let Some((choice, data)) = data.split_first() else { return };
     let negotiated = Negotiated { frame_max: FRAME_BYTES_MIN, channel_max: 8, ..Negotiated::default() };
     let terms = Terms { negotiated, connection: CONNECTION, server: name(), max_payload: 1 << 16, seed: [0; 32] };
-    let (mut session, mut input, mut cluster) = (Session::new(terms), BytesMut::new(), Cluster::default());
+    let (mut session, mut input, mut cluster) = (AmqpSession::new(terms), BytesMut::new(), Cluster::default());
     for piece in data.chunks(usize::from(*choice) + 1) {
         input.extend_from_slice(piece);
         session.on_input(&mut input, usize::MAX);
@@ -95,7 +95,7 @@ struct Cluster {
 
 impl Cluster {
     /// Answers what the session has asked for. Returns whether there was anything.
-    fn serve(&mut self, session: &mut Session) -> bool {
+    fn serve(&mut self, session: &mut AmqpSession) -> bool {
         let now = restante_runtime::now();
         session.advance(now);
         let (commands, calls) = ([session.take_acks(), session.take_commands()].concat(), session.take_calls());

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use mqtt_proto::{Protocol, v3, v5};
 use restante_broker::SessionEvent;
 use restante_mqtt::codec::{self, Encoder};
-use restante_mqtt::session::{Session, Terms};
+use restante_mqtt::session::{MqttSession, Terms};
 use restante_proto::messaging::session::SessionState;
 use restante_proto::messaging::sharing::Target;
 use restante_proto::request::command::{self, Command};
@@ -53,7 +53,7 @@ fn name(text: &str) -> Name {
     Name::new(text).expect("a valid name")
 }
 
-fn open(protocol: Protocol) -> Session {
+fn open(protocol: Protocol) -> MqttSession {
     let terms = Terms {
         client: name("client"),
         server: name("a"),
@@ -78,7 +78,7 @@ fn open(protocol: Protocol) -> Session {
         superseded: Vec::new(),
         replays: Vec::new(),
     };
-    Session::new(terms, &state, Encoder::new(protocol, &v5::ConnectProperties::default()), restante_runtime::now())
+    MqttSession::new(terms, &state, Encoder::new(protocol, &v5::ConnectProperties::default()), restante_runtime::now())
 }
 
 /// The events with which the broker answers a command.

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use restante_proto::job::dependencies::{JobRef, JobTarget, Unique, UniqueMode, Wait};
 use restante_proto::job::schedule::{Schedule, Timing};
 use restante_proto::job::search::JobSearch;
-use restante_proto::messaging::consumer::{Attach, Link};
+use restante_proto::messaging::consumer::{Attach, ConsumerLink};
 use restante_proto::messaging::retention::{Retention, Start};
 use restante_proto::messaging::sharing::{Address, InboxSettings, Overflow, SendOptions, Target, WhenFull};
 use restante_proto::queue::{Nack, QueueSetting, RateLimit, Settlement};
@@ -259,7 +259,7 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
         ),
         (
             Command::ConsumerLost {
-                link: Link { consumer: registration, epoch, connection: 0 },
+                link: ConsumerLink { consumer: registration, epoch, connection: 0 },
                 server: "s",
                 closed_by_client: false,
             },

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use arbitrary::Arbitrary;
-use restante_proto::messaging::consumer::{Attached, Link};
+use restante_proto::messaging::consumer::{Attached, ConsumerLink};
 use restante_proto::queue::{LeaseStatus, Tags};
 use restante_proto::request::operation::Outcome;
 use restante_proto::request::query::{Answer, Page};
@@ -264,7 +264,7 @@ impl ArbitraryReply {
                 tags: Tags { first: tag(first), last: tag(last) },
                 cancelled: first % 2 == 1,
             },
-            Self::ConsumerDetached { consumer, connection } => Reply::ConsumerDetached(Link {
+            Self::ConsumerDetached { consumer, connection } => Reply::ConsumerDetached(ConsumerLink {
                 consumer: id(consumer),
                 epoch: Epoch(0),
                 connection: (connection % 4).into(),

@@ -18,7 +18,7 @@ use restante_proto::wire::frame::{self, Frame};
 use restante_proto::{CLIENT_MAGIC, ClusterId, Offset, RequestId, SendOutcome};
 
 use super::replies::{ArbitraryReply, address, id, name};
-use restante_client::session::{AdminRequest, LeaseId, Next, NextJob, Output, Response, SendAttempt, Session};
+use restante_client::session::{AdminRequest, ClientSession, LeaseId, Next, NextJob, Output, Response, SendAttempt};
 use restante_client::{ClientSettings, ConsumeOptions, Message};
 
 const STEPS_MAX: usize = 400;
@@ -76,7 +76,7 @@ enum Step {
 
 /// The session under test and the state needed to check it.
 struct Run {
-    session: Session,
+    session: ClientSession,
     now: Duration,
     /// The session requested a connection that is not established yet.
     connect_requested: bool,
@@ -106,7 +106,7 @@ pub fn session(data: &[u8]) {
     settings.max_in_flight = 5;
     settings.max_pending_bytes = 4000;
     let mut run = Run {
-        session: Session::new(settings, [3; 32]),
+        session: ClientSession::new(settings, [3; 32]),
         now: Duration::ZERO,
         connect_requested: false,
         next_token: 0,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arbitrary::{Arbitrary, Unstructured};
 use bytes::{Bytes, BytesMut};
-use restante_proto::messaging::consumer::{Attach, Link};
+use restante_proto::messaging::consumer::{Attach, ConsumerLink};
 use restante_proto::messaging::sharing::{InboxSettings, Overflow, SendOptions, Target, WhenFull};
 use restante_proto::request::command::Command;
 use restante_proto::request::operation::{MembershipChange, Operation};
@@ -359,7 +359,7 @@ impl Run {
                 let (registration, epoch) = (registration.id(), Epoch(epoch.into()));
                 put(
                     Command::ConsumerLost {
-                        link: Link { consumer: registration, epoch, connection: 0 },
+                        link: ConsumerLink { consumer: registration, epoch, connection: 0 },
                         server: name(assigned_server),
                         closed_by_client: false,
                     },

@@ -10,7 +10,7 @@ use restante_proto::request::query::Query;
 use restante_proto::security::auth::Actor;
 use restante_proto::{Epoch, Id, IdBase, NamespaceId, Timestamp};
 
-use super::calls::links::{self, Link};
+use super::calls::links::{self, LoggedLink};
 use super::log::{Log, Logged};
 use super::security::logins::log_in;
 use super::timing::tolerance::clock_error_ms;
@@ -80,7 +80,7 @@ pub(crate) struct Record<'a> {
     /// The waits of the consumer that it opens.
     pub receptions: Vec<Reception<'a>>,
     /// The consumers in the log that it may have opened.
-    pub(super) links: Vec<Link>,
+    pub(super) links: Vec<LoggedLink>,
 }
 
 impl<'a> Record<'a> {
@@ -202,7 +202,7 @@ pub(crate) struct Audit<'a> {
     pub(super) end: Moment,
     records: BTreeMap<CallId, Record<'a>>,
     /// The calls that may have opened each consumer in the log.
-    holders: BTreeMap<(Id, Epoch), Vec<(CallId, Link)>>,
+    holders: BTreeMap<(Id, Epoch), Vec<(CallId, LoggedLink)>>,
     /// The decisions about each connection, including the logins for which one of its sockets was evicted.
     decisions: BTreeMap<CallId, Vec<&'a Decided>>,
     /// When each client got an answer or a message.
@@ -345,7 +345,7 @@ impl<'a> Audit<'a> {
     }
 
     /// The calls that may have opened a consumer in the log.
-    pub(super) fn holders(&self, id: Id, epoch: Epoch) -> impl Iterator<Item = (&Record<'a>, &Link)> {
+    pub(super) fn holders(&self, id: Id, epoch: Epoch) -> impl Iterator<Item = (&Record<'a>, &LoggedLink)> {
         self.holders.get(&(id, epoch)).into_iter().flatten().map(|(call, link)| (self.call(*call), link))
     }
 

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use restante_broker::raft::{EntryContent, EntrySummary, MessageSummary, summarize};
-use restante_proto::messaging::consumer::{Attach, Attached, Link};
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerLink};
 use restante_proto::messaging::sharing::Target;
 use restante_proto::queue::Tags;
 use restante_proto::request::command::{self, Command};
@@ -155,7 +155,7 @@ impl FrameInterpreter {
             Command::Detach { consumer: registration, epoch, .. } => {
                 format!("Detach from {}, epoch {epoch}", self.owner(registration))
             }
-            Command::ConsumerLost { link: Link { consumer: registration, epoch, .. }, server, .. } => {
+            Command::ConsumerLost { link: ConsumerLink { consumer: registration, epoch, .. }, server, .. } => {
                 format!("Consumer of {} lost at {server}, epoch {epoch}", self.owner(registration))
             }
             Command::SendWithOptions { producer, sequence, to, options, .. } => {
@@ -213,7 +213,7 @@ impl FrameInterpreter {
             }
             Reply::Attached {
                 request_id,
-                attached: Attached { link: Link { consumer: registration, epoch, .. }, acked, .. },
+                attached: Attached { link: ConsumerLink { consumer: registration, epoch, .. }, acked, .. },
             } => {
                 self.registrations.insert(registration, self.requester(request_id));
                 let owner = self.owner(registration);

@@ -16,7 +16,7 @@ use restante_proto::{Name, NamespaceId};
 use restante_runtime::BoxFuture;
 
 use super::admin_login;
-use super::consumer::Consumer;
+use super::consumer::WorkloadConsumer;
 use super::task::Task;
 use crate::history::{
     Action, Call, CallId, Closing, Connect, DeliveryId, Failure, Observation, Outcome, Reply, Sender, SessionOptions,
@@ -46,7 +46,7 @@ pub(super) struct Connection {
     /// The open producers, with their senders.
     pub producers: Mutex<BTreeMap<CallId, Name>>,
     /// The consumers, including those that have ended.
-    pub consumers: Mutex<Vec<Arc<Consumer>>>,
+    pub consumers: Mutex<Vec<Arc<WorkloadConsumer>>>,
     /// The acks, nacks and lease extensions in flight, by call id, each with its consumer and delivery.
     pub settling: Mutex<BTreeMap<CallId, (CallId, DeliveryId)>>,
     has_ended: AtomicBool,

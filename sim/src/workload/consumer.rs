@@ -32,7 +32,7 @@ const LATE_ACKS_MAX: usize = 20;
 const DENIED_SETTLEMENTS_MAX: usize = 5;
 
 /// A consumer, or an MQTT connection.
-pub(super) struct Consumer {
+pub(super) struct WorkloadConsumer {
     pub id: CallId,
     /// `None` for a session whose client id is unknown.
     source: Option<Source>,
@@ -64,7 +64,7 @@ struct Temperament {
     is_poisoned: bool,
 }
 
-impl Consumer {
+impl WorkloadConsumer {
     pub fn is_open(&self) -> bool {
         !self.progress.lock().has_ended
     }
@@ -121,12 +121,12 @@ impl Task {
             varied_share: self.rng.random_range(0.1..0.8),
             is_poisoned: self.uses(Feature::Retries, 0.5),
         };
-        let consumer = Arc::new(Consumer { id, source, temperament, progress: Mutex::default() });
+        let consumer = Arc::new(WorkloadConsumer { id, source, temperament, progress: Mutex::default() });
         connection.consumers.lock().push(consumer.clone());
         runtime::spawn(self.fork().read(connection.clone(), consumer));
     }
 
-    async fn read(mut self, connection: Arc<Connection>, consumer: Arc<Consumer>) {
+    async fn read(mut self, connection: Arc<Connection>, consumer: Arc<WorkloadConsumer>) {
         while consumer.is_open() {
             self.write(Observation::Receiving(consumer.id));
             let received = connection.transport.clone().receive(consumer.id).await;
@@ -159,7 +159,7 @@ impl Task {
     async fn process(
         mut self,
         connection: Arc<Connection>,
-        consumer: Arc<Consumer>,
+        consumer: Arc<WorkloadConsumer>,
         id: DeliveryId,
         delivery: Delivery,
     ) {
@@ -244,7 +244,7 @@ impl Task {
     async fn overlap(
         mut self,
         connection: Arc<Connection>,
-        consumer: Arc<Consumer>,
+        consumer: Arc<WorkloadConsumer>,
         id: DeliveryId,
         settle: Settle,
     ) -> Option<()> {
@@ -305,7 +305,7 @@ impl Task {
         None
     }
 
-    fn draw_settle(&mut self, connection: &Connection, consumer: &Consumer, delivery: &Delivery) -> Settle {
+    fn draw_settle(&mut self, connection: &Connection, consumer: &WorkloadConsumer, delivery: &Delivery) -> Settle {
         let is_poison = Label::of(&delivery.payload).is_some_and(|label| label.0 % 7 == 0);
         if !self.is_in_faults() || consumer.progress.lock().deliveries.len() > VARIED_DELIVERIES_MAX {
             Settle::Ack

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
 use etcd_client::{Client, ConnectOptions, GetOptions, KvClient, Txn, TxnOp, WatchFilterType, WatchOptions};
-use restante_bench::{Consumer, Name, Producer, PublishAck, Sink, Target};
+use restante_bench::{ConsumerTask, Name, Producer, PublishAck, Sink, Target};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
@@ -113,10 +113,10 @@ impl Target for Etcd {
         Ok(Box::new(EtcdProducer(connect(index).await?.kv_client())))
     }
 
-    async fn consumer(&self, mut index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
+    async fn consumer(&self, mut index: usize, inbox: &str, sink: Arc<Sink>) -> Result<ConsumerTask> {
         let prefix = prefix(inbox);
         let mut client = Some(connect(index).await?);
-        Ok(Consumer::spawn(async move {
+        Ok(ConsumerTask::spawn(async move {
             loop {
                 if let Some(client) = client.take() {
                     consume(client, &prefix, &sink).await.ok();

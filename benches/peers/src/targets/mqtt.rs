@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use async_trait::async_trait;
 use bytes::Bytes;
-use restante_bench::{Consumer, Name, Plan, Producer, PublishAck, Sink, Target, Workload};
+use restante_bench::{ConsumerTask, Name, Plan, Producer, PublishAck, Sink, Target, Workload};
 use rumqttc::{AsyncClient, Event, EventLoop, MqttOptions, Outgoing, Packet, QoS};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
@@ -171,11 +171,11 @@ impl Target for Mqtt {
         Ok(Box::new(MqttProducer { client, acks }))
     }
 
-    async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
+    async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<ConsumerTask> {
         let topic = inbox.to_owned();
         let (client, mut events) = self.client(index, inbox, false);
         wait_for(&mut events, |packet| matches!(packet, Packet::ConnAck(_))).await?;
-        Ok(Consumer::spawn(async move {
+        Ok(ConsumerTask::spawn(async move {
             loop {
                 match events.poll().await {
                     // The event loop sends the PUBACK.

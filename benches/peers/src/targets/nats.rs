@@ -13,7 +13,7 @@ use async_nats::{ConnectOptions, HeaderMap, ServerAddr};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::try_join_all;
-use restante_bench::{Consumer, Name, Producer, PublishAck, Sink, Target, WORKER_PREFETCH, WORKERS, Workload};
+use restante_bench::{ConsumerTask, Name, Producer, PublishAck, Sink, Target, WORKER_PREFETCH, WORKERS, Workload};
 
 use super::nats_batches::BatchProducer;
 use super::next_to_ack;
@@ -202,12 +202,12 @@ impl Target for Nats {
         Ok(Box::new(NatsProducer { context, deduplicate }))
     }
 
-    async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
+    async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<ConsumerTask> {
         let context = context(connect(index).await?, 10);
         let consumer: PullConsumer = context.get_consumer_from_stream(inbox, STREAM).await?;
         let prefetch = if self.workload == Workload::W7 { WORKER_PREFETCH } else { PREFETCH };
         let ack_every = if self.mode == Mode::Tuned { ACK_EVERY } else { 1 };
-        Ok(Consumer::spawn(async move {
+        Ok(ConsumerTask::spawn(async move {
             let receive = |message: &Message| sink.receive(&message.payload);
             // The stream fails when it misses a heartbeat, and is then opened again.
             loop {

@@ -18,7 +18,7 @@ use lapin::options::{
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, ExchangeKind};
 use parking_lot::Mutex;
-use restante_bench::{Consumer, Name, Producer, PublishAck, Sink, Target, WORKER_PREFETCH, Workload};
+use restante_bench::{ConsumerTask, Name, Producer, PublishAck, Sink, Target, WORKER_PREFETCH, Workload};
 use tokio::time::{sleep, timeout};
 
 use super::next_to_ack;
@@ -232,11 +232,11 @@ impl Target for QuorumQueues {
         Ok(Box::new(AmqpProducer { _connection: connection, channel: Arc::new(channel) }))
     }
 
-    async fn consumer(&self, mut index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
+    async fn consumer(&self, mut index: usize, inbox: &str, sink: Arc<Sink>) -> Result<ConsumerTask> {
         let (queue, prefetch, ack_every) = (inbox.to_owned(), self.prefetch, self.ack_every);
         let first_port = self.first_port();
         let mut subscription = Some(subscribe(first_port, index, inbox, prefetch).await?);
-        Ok(Consumer::spawn(async move {
+        Ok(ConsumerTask::spawn(async move {
             let receive = |delivery: &Delivery| sink.receive(&delivery.data);
             loop {
                 if let Some((_connection, channel, mut deliveries)) = subscription.take() {

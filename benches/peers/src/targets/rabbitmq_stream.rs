@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use async_trait::async_trait;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use restante_bench::{Consumer, Name, Producer, PublishAck, Sink, Target};
+use restante_bench::{ConsumerTask, Name, Producer, PublishAck, Sink, Target};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
@@ -248,10 +248,10 @@ impl Target for Streams {
         Ok(Box::new(StreamProducer { node: index, publishers: HashMap::new() }))
     }
 
-    async fn consumer(&self, mut index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
+    async fn consumer(&self, mut index: usize, inbox: &str, sink: Arc<Sink>) -> Result<ConsumerTask> {
         let mut reader = Reader { stream: inbox.into(), next_offset: 0, sink };
         let mut connection = Some(reader.subscribe(index).await?);
-        Ok(Consumer::spawn(async move {
+        Ok(ConsumerTask::spawn(async move {
             loop {
                 if let Some(connection) = connection.take() {
                     reader.read(connection).await.ok();

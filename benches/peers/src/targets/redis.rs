@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, Value};
-use restante_bench::{Consumer, Name, Producer, PublishAck, Sink, Target, WORKER_PREFETCH, Workload};
+use restante_bench::{ConsumerTask, Name, Producer, PublishAck, Sink, Target, WORKER_PREFETCH, Workload};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::cluster::{Cluster, SERVERS, home, port, retry, version};
@@ -164,11 +164,11 @@ impl Target for Redis {
         Ok(Box::new(RedisProducer(sends)))
     }
 
-    async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
+    async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<ConsumerTask> {
         let mut connection = Some(connect_to_master().await?);
         let mut reader = Reader { stream: inbox.into(), prefetch: self.prefetch, last_id: b"0-0".into(), sink };
         let member = self.uses_groups.then(|| format!("consumer-{index}"));
-        Ok(Consumer::spawn(async move {
+        Ok(ConsumerTask::spawn(async move {
             loop {
                 match (connection, &member) {
                     (Some(connection), Some(member)) => reader.read_in_group(connection, member).await.ok(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use async_trait::async_trait;
-use restante_bench::{Consumer, Name, Producer, Sink, Target, Workload};
+use restante_bench::{ConsumerTask, Name, Producer, Sink, Target, Workload};
 use restante_client::{Client, ClientSettings};
 
 use crate::cluster::{Cluster, SERVERS, port, retry, version};
@@ -104,7 +104,7 @@ impl Target for Restante {
         self.clients.producer(index).await
     }
 
-    async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
+    async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<ConsumerTask> {
         self.clients.consumer(index, inbox, sink).await
     }
 

@@ -29,7 +29,7 @@ const NO_ACK_PREFETCH: u32 = 2048;
 const LAST_TAG: Tag = Tag(u64::MAX / 2);
 
 #[derive(Debug)]
-struct Consumer {
+struct ChannelConsumer {
     subscription: Subscription,
     /// The last lease that was sent to the client.
     delivered: Tag,
@@ -40,7 +40,7 @@ struct Consumer {
     is_cancelled: bool,
 }
 
-impl Consumer {
+impl ChannelConsumer {
     fn pause(&mut self, shared: &mut Shared, id: ConsumerId) {
         if std::mem::take(&mut self.prefetch) > 0 {
             shared.consumers.set_prefetch(id, 0);
@@ -77,7 +77,7 @@ pub(super) struct Deliveries {
     channel: u16,
     /// Whether neither side has started to close the channel.
     pub is_active: bool,
-    consumers: BTreeMap<ConsumerId, Consumer>,
+    consumers: BTreeMap<ConsumerId, ChannelConsumer>,
     /// The consumers that are not cancelled.
     tags: BTreeMap<ShortString, ConsumerId>,
     /// The consumers whose queues were deleted, of which the client is yet to be told.
@@ -120,7 +120,7 @@ impl Deliveries {
         let prefetch = self.initial_prefetch(subscription.no_ack);
         self.tags.insert(subscription.tag.clone(), id);
         self.consumers
-            .insert(id, Consumer { subscription, delivered: Tag(0), unacked: 0, prefetch, is_cancelled: false });
+            .insert(id, ChannelConsumer { subscription, delivered: Tag(0), unacked: 0, prefetch, is_cancelled: false });
     }
 
     /// Whether the client's acks, limits and cancellations so far are committed.
@@ -307,7 +307,7 @@ impl Deliveries {
 
     /// Handles the end of a consumer that was detached, or whose queue was deleted. Its delivery tags stay valid.
     pub fn on_ended(&mut self, shared: &mut Shared, id: ConsumerId) {
-        let Some(Consumer { subscription, unacked, is_cancelled, .. }) = self.consumers.remove(&id) else {
+        let Some(ChannelConsumer { subscription, unacked, is_cancelled, .. }) = self.consumers.remove(&id) else {
             self.detaching -= 1;
             return;
         };

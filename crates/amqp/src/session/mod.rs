@@ -1,6 +1,6 @@
 //! The rules of AMQP for one connection, from its `connection.open-ok` to its end.
 //!
-//! A [`Session`] is pure: it takes frames, broker events and the answers to its [`Call`]s, and yields bytes for the client
+//! An [`AmqpSession`] is pure: it takes frames, broker events and the answers to its [`Call`]s, and yields bytes for the client
 //! and commands for the broker. It answers a method or confirms a publish only once the cluster has committed its effect.
 //!
 //! * `channel`: the order of a channel's methods, and how it closes.
@@ -178,7 +178,7 @@ impl Shared {
 
 /// One AMQP connection with its channels.
 #[derive(Debug)]
-pub struct Session {
+pub struct AmqpSession {
     channels: BTreeMap<u16, Box<Channel>>,
     /// The channels that [`Self::advance`] must look at, so that idle ones cost nothing.
     busy: Vec<u16>,
@@ -189,7 +189,7 @@ pub struct Session {
     is_draining: bool,
 }
 
-impl Session {
+impl AmqpSession {
     /// Starts a session without channels.
     pub fn new(terms: Terms) -> Self {
         let mut random = StdRng::from_seed(terms.seed);

@@ -1,5 +1,5 @@
 use amq_protocol::protocol::{basic, channel, confirm, exchange, queue, tx};
-use restante_proto::messaging::consumer::{Attached, Link};
+use restante_proto::messaging::consumer::{Attached, ConsumerLink};
 use restante_proto::request::command::Command;
 use restante_proto::wire::client::{DeliveryRun, OutcomeRun, SendFailure};
 use restante_proto::{Id, Offset, SendAck, SendOutcome, SendRejection, Sequence, Timestamp};
@@ -20,7 +20,7 @@ macro_rules! method {
 
 /// A session with the open channels 1 and 2, for which the test plays the client and the broker.
 struct Rig {
-    session: Session,
+    session: AmqpSession,
     client: Encoder,
     outcomes: u64,
     consumers: u64,
@@ -30,7 +30,7 @@ impl Rig {
     fn new() -> Self {
         let (negotiated, server) = (Negotiated::default(), Name::new("a").unwrap());
         let session =
-            Session::new(Terms { negotiated, connection: Id(1), server, max_payload: 1 << 20, seed: [0; 32] });
+            AmqpSession::new(Terms { negotiated, connection: Id(1), server, max_payload: 1 << 20, seed: [0; 32] });
         let mut rig = Self { session, client: Encoder::new(4096), outcomes: 0, consumers: 0 };
         (1..=2).for_each(|number| rig.send(number, method!(Channel channel::Open)));
         rig.send(1, method!(Confirm confirm::Select, nowait: true));
@@ -296,7 +296,7 @@ fn deleted_queue_cancels_its_consumer() {
     rig.consume("q", false);
     rig.lease(1, 1, 1);
     rig.send(1, method!(Queue queue::Delete, queue: "q".into()));
-    rig.reply(Reply::ConsumerDetached(Link { consumer: Id(1), ..Link::default() }), Vec::new());
+    rig.reply(Reply::ConsumerDetached(ConsumerLink { consumer: Id(1), ..ConsumerLink::default() }), Vec::new());
     rig.ack(1, false);
     rig.answer(Ok(Answer::Done));
     rig.expect(["DeleteOk", "Basic(Cancel("]);

@@ -32,7 +32,7 @@ use crate::plan::{BATCHES_IN_FLIGHT, Plan, Workload};
 use crate::restante::Restante;
 use crate::sender::{Route, Sender, Sent};
 use crate::sink::{IDLE_TIMEOUT, Received, Sink};
-use crate::target::{Cluster, Consumer, Target};
+use crate::target::{Cluster, ConsumerTask, Target};
 
 /// Idle time between setup and measurement.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
@@ -210,14 +210,14 @@ fn share(total: u64, parts: u64, index: usize) -> u64 {
 
 /// Running consumers, and the sink of each inbox.
 struct Recipients {
-    consumers: Vec<Consumer>,
+    consumers: Vec<ConsumerTask>,
     sinks: Vec<Arc<Sink>>,
 }
 
 impl Recipients {
     /// Stops the consumers, and compares what they received with `sent`.
     async fn finish(self, sent: &[Sent]) -> Counts {
-        let stopping = stream::iter(self.consumers).map(Consumer::stop).buffer_unordered(CONCURRENCY);
+        let stopping = stream::iter(self.consumers).map(ConsumerTask::stop).buffer_unordered(CONCURRENCY);
         let stopped: Vec<_> = stopping.collect().await;
         let mut counts = Counts::of(sent, &self.sinks);
         stopped.into_iter().for_each(|result| counts.add_result(result));

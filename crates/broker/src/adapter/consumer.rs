@@ -17,7 +17,7 @@ const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// Collects what an attached consumer has to tell its queue, and encodes that as commands.
 #[derive(Debug)]
-pub struct Consumer {
+pub struct AdapterConsumer {
     id: ConsumerId,
     /// The last lease that was sent to the client.
     pub started: Tag,
@@ -35,7 +35,7 @@ struct Renewal {
     open: BTreeMap<Tag, Instant>,
     /// The last lease that the broker has passed on.
     last_arrived: u64,
-    /// The first lease that was closed since the last call of [`Consumer::renew`].
+    /// The first lease that was closed since the last call of [`AdapterConsumer::renew`].
     first_closed: Option<Tag>,
     /// Since when the connection has had no room for further leases, without one arriving.
     withheld_since: Option<Instant>,
@@ -49,7 +49,7 @@ impl Renewal {
     }
 }
 
-impl Consumer {
+impl AdapterConsumer {
     /// A consumer whose leases need no renewal. It joins settlements into ranges, which a log entry may reject as too much work.
     pub(super) fn new(id: ConsumerId) -> Self {
         Self {

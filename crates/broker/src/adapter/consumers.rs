@@ -9,7 +9,7 @@ use restante_proto::wire::frame;
 use restante_proto::{ConsumerId, ErrorCode, Name, RequestId, Tag};
 use rustc_hash::FxHashMap;
 
-use crate::adapter::consumer::Consumer;
+use crate::adapter::consumer::AdapterConsumer;
 use crate::registry::outbox::SessionEvent;
 
 /// What an event of the pipeline means for the adapter.
@@ -53,7 +53,7 @@ enum Phase {
 
 #[derive(Debug)]
 struct Entry {
-    consumer: Consumer,
+    consumer: AdapterConsumer,
     phase: Phase,
     /// Number of its commands that await their replies.
     unanswered: usize,
@@ -109,7 +109,7 @@ impl Consumers {
     /// The entry of a consumer, which the next [`Self::take_commands`] looks at.
     fn change(&mut self, id: ConsumerId) -> &mut Entry {
         let entry = self.entries.entry(id).or_insert_with(|| Entry {
-            consumer: Consumer::new(id),
+            consumer: AdapterConsumer::new(id),
             phase: Phase::Settling,
             unanswered: 0,
             is_listed: false,

@@ -12,7 +12,7 @@ use restante_proto::{ErrorCode, Id, Name, Offset, SendAck, SendOutcome, SendReje
 use restante_runtime::now;
 
 use crate::message::send_count;
-use crate::{Consumer, ConsumerEvent, Consumers, OutgoingMessage, Publisher, SessionEvent};
+use crate::{AdapterConsumer, ConsumerEvent, Consumers, OutgoingMessage, Publisher, SessionEvent};
 
 const ID: Id = Id(7);
 
@@ -156,9 +156,9 @@ fn detach_waits_for_an_ack_that_must_be_repeated() {
 
 #[test]
 fn lease_is_renewed_until_the_maximum_after_the_last_earlier_ack() {
-    let (consumer, start) = (&mut Consumer::renewing(ID, 3000), now());
+    let (consumer, start) = (&mut AdapterConsumer::renewing(ID, 3000), now());
     (1..=3).for_each(|tag| consumer.on_leased(Tag(tag), 3000, start));
-    let renewed_at = |consumer: &mut Consumer, seconds, withheld| {
+    let renewed_at = |consumer: &mut AdapterConsumer, seconds, withheld| {
         consumer.renew(Duration::from_secs(10), withheld, start + Duration::from_secs(seconds));
         Vec::from_iter(ranges(&consumer.take_command(1)).into_iter().map(|(tag, _)| tag))
     };

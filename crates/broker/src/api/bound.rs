@@ -19,7 +19,7 @@ use crate::api::query::answer_from;
 use crate::api::receiving::queues::Received;
 use crate::api::security::access::Request;
 use crate::api::security::caller::Caller;
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 use crate::random::new_request_id;
 use crate::request_error::RequestError;
 
@@ -111,7 +111,7 @@ impl BoundConnection {
         &self.pipeline
     }
 
-    fn session(&self) -> &Session {
+    fn session(&self) -> &RequestSession {
         &self.pipeline.session
     }
 
@@ -143,7 +143,7 @@ impl BoundConnection {
         .await
     }
 
-    /// Answers a query about one object. The read is linearizable. A listing belongs in [`Session::query`], which takes turns.
+    /// Answers a query about one object. The read is linearizable. A listing belongs in [`RequestSession::query`], which takes turns.
     pub async fn read(&self, query: RoutingQuery) -> Result<RoutingAnswer, ErrorCode> {
         self.catch_up().await?;
         self.read_local(query).await

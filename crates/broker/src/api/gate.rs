@@ -30,7 +30,7 @@ use crate::api::management::admin::describe_administration;
 use crate::api::pipeline::{Overtake, SubmitError};
 use crate::api::security::access::{Request, check_request};
 use crate::api::security::checker::Checker;
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 use crate::api::validate::{decode_command, validate_command};
 use crate::message::{OutgoingMessage, describe, send_count};
 use crate::metrics::limits::Limit;
@@ -62,7 +62,7 @@ fn validate_encoded<'a>(
                 "a consumer must attach to the server it is connected to, which is {this_server}, not {server}"
             )))
         }
-        // Only the `Session` methods may build these, because they check the state first.
+        // Only the `RequestSession` methods may build these, because they check the state first.
         Command::Operate { operation: Operation::AssignServer { .. } | Operation::Membership(_), .. }
         | Command::Attach(Attach {
             source: ConsumerSource::Inbox { .. },
@@ -127,7 +127,7 @@ fn may_succeed_later(command: &Command<'_>, code: &ErrorCode) -> bool {
     *code == ErrorCode::NoLeader || (*code == ErrorCode::Busy && needs_budget)
 }
 
-impl Session {
+impl RequestSession {
     /// Validates a command, and rejects one above the cluster's feature level, which would halt the state machine.
     pub(super) fn validate(&self, command: &Command<'_>, content: &[u8]) -> Result<(), ErrorCode> {
         validate_command(command, content, self.node.replica.settings.max_payload)?;

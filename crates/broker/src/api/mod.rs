@@ -1,7 +1,7 @@
 //! The API that every protocol adapter uses.
 //!
 //! [`Broker`](broker::Broker) turns credentials into a [`Caller`](security::caller::Caller), which opens a
-//! [`Session`](session::Session) for one request, or a [`Pipeline`](pipeline::Pipeline) for a long-lived connection.
+//! [`RequestSession`](session::RequestSession) for one request, or a [`Pipeline`](pipeline::Pipeline) for a long-lived connection.
 //! Every operation of either passes the [`gate`].
 
 pub(crate) mod bound;

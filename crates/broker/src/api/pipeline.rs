@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use crate::api::broker::Broker;
 use crate::api::receiving::transfer::Transfer;
 use crate::api::security::caller::Caller;
-use crate::api::session::{Position, Session};
+use crate::api::session::{Position, RequestSession};
 use crate::message::OutgoingMessage;
 use crate::pool::PoolPermit;
 use crate::registry::outbox::{Drained, FinishRequest, Permit, SessionEvent};
@@ -30,7 +30,7 @@ use crate::task::AbortOnDrop;
 /// When its caller is [revoked](Caller::revoked), the pipeline stops delivering and closes with a [`Reply::Rejected`].
 pub struct Pipeline {
     /// Admits the pipeline's commands. Its deadline is never used.
-    pub(super) session: Session,
+    pub(super) session: RequestSession,
     pub(super) id: SessionId,
     wake: Arc<Notify>,
     /// When the connection last received input.
@@ -109,7 +109,7 @@ impl Caller {
                 registry.end_session(id, Reply::Rejected { request_id: None, error_code });
             }))
         });
-        Ok(Pipeline { session: Session::new(self.clone(), node), id, wake, received, _revocation: revocation })
+        Ok(Pipeline { session: RequestSession::new(self.clone(), node), id, wake, received, _revocation: revocation })
     }
 }
 
@@ -131,7 +131,7 @@ impl Broker {
 impl Pipeline {
     /// Opens a session for one query or administrative request. Its reads reflect the commands submitted so far, and
     /// every operation acked before the last call of [`Self::input_received`].
-    pub fn session(&self) -> Session {
+    pub fn session(&self) -> RequestSession {
         let node = &self.session.node;
         let (last_batch, write_allowance) =
             node.registry.lock().session(self.id).map_or((0, 0), |it| (it.pending.last_batch(), it.pace.allowance()));

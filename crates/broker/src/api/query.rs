@@ -22,7 +22,7 @@ use restante_state::{PendingRun, Response, Scan, StateMachine};
 use crate::api::management::overview::overview;
 use crate::api::receiving::inbox::PeekOptions;
 use crate::api::security::access::Request;
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 use crate::delivery::contents::{into_contents, split_run};
 use crate::delivery::expiry::set_ttls;
 use crate::delivery::failure::{MessageList, ReadFailure};
@@ -39,7 +39,7 @@ const NEXT_OCCURRENCES: usize = 5;
 const UNFINISHED_WORK_TIMEOUT: Duration = Duration::from_millis(500);
 const UNFINISHED_WORK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The result of [`Session::query`].
+/// The result of [`RequestSession::query`].
 #[derive(Debug)]
 pub struct QueryResult {
     /// The answer.
@@ -122,7 +122,7 @@ async fn add_next_occurrences(scanner: &mut Scanner<'_>, answer: &mut Answer) ->
     Ok(())
 }
 
-impl Session {
+impl RequestSession {
     /// Applies an operation under a new request id.
     pub async fn operate(&self, operation: Operation) -> Result<Outcome, RequestError> {
         self.operate_with_id(new_request_id(), operation).await

@@ -29,7 +29,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// A write is proposed as a command. A read first waits for a read barrier, so it reflects every operation acked before
 /// it. Every method reports failure as a [`RequestError`], which says whether the operation had any effect. A stopping
 /// server waits briefly for open sessions.
-pub struct Session {
+pub struct RequestSession {
     pub(super) caller: Caller,
     pub(super) node: Arc<Node>,
     /// Counts the request as in progress. `None` in a [`Pipeline`](crate::Pipeline), which is counted itself.
@@ -57,7 +57,7 @@ impl Caller {
     ///
     /// # Errors
     /// [`RequestError::Unavailable`] if this server is not serving clients, or any error if the caller was revoked.
-    pub fn connect(&self) -> Result<Session, RequestError> {
+    pub fn connect(&self) -> Result<RequestSession, RequestError> {
         let node = self.broker().0.process.node().ok_or(RequestError::Unavailable(ErrorCode::NoLeader))?;
         self.standing(Some(&node)).map_err(|code| self.refuse(code))?;
         // Count the request first, so that a stopping server either rejects it or waits for it.
@@ -65,11 +65,11 @@ impl Caller {
         if let Some(reason) = &node.registry.lock().unavailable {
             return Err(RequestError::Unavailable(reason.clone()));
         }
-        Ok(Session { guard, ..Session::new(self.clone(), node) })
+        Ok(RequestSession { guard, ..RequestSession::new(self.clone(), node) })
     }
 }
 
-impl Session {
+impl RequestSession {
     pub(super) fn new(caller: Caller, node: Arc<Node>) -> Self {
         Self {
             caller,

@@ -21,7 +21,7 @@ use restante_storage::testing::{FaultDisk, TestRuntime};
 use crate::task::AbortOnDrop;
 use crate::{
     AuthSettings, Broker, Caller, OutgoingMessage, PeekOptions, Pipeline, Placement, Presented, ReceiveOptions,
-    Received, RequestError, Sent, Session, Settings, anonymous,
+    Received, RequestError, RequestSession, Sent, Settings, anonymous,
 };
 
 pub(super) const LONG: Duration = Duration::from_secs(20);
@@ -66,7 +66,7 @@ impl Server {
         server
     }
 
-    pub fn session(&self) -> Session {
+    pub fn session(&self) -> RequestSession {
         self.caller.connect().unwrap()
     }
 

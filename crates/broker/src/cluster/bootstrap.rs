@@ -31,7 +31,7 @@ use restante_storage::{DataDirectory, Identity, RestoreInfo};
 
 use crate::config::settings::Settings;
 use crate::error::ServerError;
-use crate::raft::link::{Link, LinkError};
+use crate::raft::link::{LinkError, PeerLink};
 
 /// How often the other servers are probed.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
@@ -436,7 +436,8 @@ pub(crate) async fn call_peer(
         to: None,
     };
     let call = async {
-        let mut link = match Link::open_within(timeout, &*host.network, &other.name, &other.address, &hello).await? {
+        let mut link = match PeerLink::open_within(timeout, &*host.network, &other.name, &other.address, &hello).await?
+        {
             Ok(link) => link,
             Err(LinkError::Io(error)) => return Some(Err(error)),
             Err(other) => return Some(Err(io::Error::other(other))),

@@ -50,7 +50,7 @@ impl Peer<'_> {
 
 /// The timers of one link.
 #[derive(Debug, Default)]
-pub(super) struct Link {
+pub(super) struct LinkTimers {
     pub absence: Absence,
     unheard: Stopwatch<Option<Instant>>,
     unanswered: Stopwatch<Option<Instant>>,
@@ -62,7 +62,7 @@ pub(super) struct Link {
     since_probe: Option<Duration>,
 }
 
-impl Link {
+impl LinkTimers {
     /// `is_serving` says whether this server serves. Otherwise the peer may only share an outage of the cluster.
     pub fn judge<'a>(
         &mut self,

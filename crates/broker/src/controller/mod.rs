@@ -34,7 +34,7 @@ use restante_runtime::Instant;
 use self::campaign::Campaign;
 use self::disk::Disk;
 pub(crate) use self::disk::SLOW_SYNC_TIME;
-use self::links::{Link, Peer};
+use self::links::{LinkTimers, Peer};
 use self::office::{Office, Penalty};
 pub(crate) use self::progress::ACK_LAG_ENTRIES;
 use self::progress::{Commits, FollowerProgress, Judgement, LeaderProgress};
@@ -52,7 +52,7 @@ pub(crate) struct Controller {
     timing: Timing,
     rng: StdRng,
     last_step: Option<Instant>,
-    links: BTreeMap<ReplicaId, Link>,
+    links: BTreeMap<ReplicaId, LinkTimers>,
     disk: Disk,
     term: Term,
     /// Set while this server has no leader that it trusts.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use restante_proto::Tag;
-use restante_proto::messaging::consumer::Link;
+use restante_proto::messaging::consumer::ConsumerLink;
 use restante_proto::queue::LeaseStatus;
 use restante_runtime as runtime;
 use restante_runtime::Probe;
@@ -79,7 +79,7 @@ impl Fetcher {
     /// Loads `runs` and queues them for the consumer. If that is not possible, rewinds the consumer to the first.
     async fn deliver(
         &self,
-        link: Link,
+        link: ConsumerLink,
         session: SessionId,
         runs: Vec<PendingRun>,
         reserved: Permit,

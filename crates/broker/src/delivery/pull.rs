@@ -2,7 +2,7 @@
 
 use std::io;
 
-use restante_proto::messaging::consumer::Link;
+use restante_proto::messaging::consumer::ConsumerLink;
 use restante_proto::wire::client::Reply;
 use restante_proto::{Id, Offset, Tag, Time};
 use restante_runtime as runtime;
@@ -26,7 +26,7 @@ const FETCHES_PER_SESSION: usize = 4;
 /// Something that must be obtained before a consumer can receive more.
 pub(crate) struct Fetch {
     pub session: SessionId,
-    pub link: Link,
+    pub link: ConsumerLink,
     pub need: Need,
 }
 
@@ -123,7 +123,7 @@ fn messages_before_relayed(
 }
 
 /// The offset or tag of the first message of `run`.
-pub(crate) fn position(link: Link, run: &PendingRun) -> u64 {
+pub(crate) fn position(link: ConsumerLink, run: &PendingRun) -> u64 {
     if link.is_queue() { run.tag.0 } else { run.deliveries.first.offset.0 }
 }
 

@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use crate::cluster::admin::is_address;
 use crate::controller::{STATUS_INTERVAL, Verdict};
 use crate::raft::Member;
-use crate::raft::link::{Link, LinkError, decode_payload};
+use crate::raft::link::{LinkError, PeerLink, decode_payload};
 use crate::replica::Replica;
 use crate::task::{AbortOnDrop, ExitSignal};
 
@@ -118,7 +118,7 @@ impl Partner {
         }
     }
 
-    async fn dial(&self) -> Result<Link, LinkError> {
+    async fn dial(&self) -> Result<PeerLink, LinkError> {
         let Replica { addresses, host, me, .. } = &*self.replica;
         addresses.dial(&*host.network, &self.member, &Hello { to: None, ..me.hello(0, Purpose::Status) }).await
     }
@@ -203,14 +203,14 @@ impl Partner {
     }
 }
 
-async fn send_probe(replica: &Replica, link: &mut Link) -> io::Result<()> {
+async fn send_probe(replica: &Replica, link: &mut PeerLink) -> io::Result<()> {
     let mut probe = BytesMut::new();
     frame::put(&mut probe, peer::PROBE, &replica.me.replica_id, &PROBE_PADDING);
     link.writer.send_with_timeout(&mut probe, IDLE_TIMEOUT).await
 }
 
 /// Answers the statuses and probes of the server that has sent `hello`.
-pub(crate) async fn serve_status(replica: &Replica, hello: &Hello, mut link: Link) -> io::Result<()> {
+pub(crate) async fn serve_status(replica: &Replica, hello: &Hello, mut link: PeerLink) -> io::Result<()> {
     let invalid = |text: String| Err(io::Error::new(io::ErrorKind::InvalidData, text));
     link.reader.set_max(2 * PROBE_PADDING.len());
     while let Some(request) = runtime::timeout(IDLE_TIMEOUT, link.reader.next()).await?? {

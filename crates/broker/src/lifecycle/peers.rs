@@ -21,7 +21,7 @@ use crate::lifecycle::process::Process;
 use crate::lifecycle::survey::full_report;
 use crate::metrics::event_log::elapsed_since;
 use crate::monitoring::history::answer_history_request;
-use crate::raft::link::{FrameReader, FrameWriter, Link, decode_payload};
+use crate::raft::link::{FrameReader, FrameWriter, PeerLink, decode_payload};
 use crate::raft::{AdmissionChecks, LogStore, serve_raft, serve_snapshot};
 use crate::replica::Replica;
 use crate::replication::proposer::serve_forward;
@@ -40,7 +40,7 @@ const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Serves a connection from another server, starting with its hello.
 pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, writer: FrameWriter) -> io::Result<()> {
     reader.set_max(HANDSHAKE_BYTES_MAX);
-    let mut link = Link { reader, writer, connect_time: Duration::ZERO };
+    let mut link = PeerLink { reader, writer, connect_time: Duration::ZERO };
     let Ok(first) = runtime::timeout(HANDSHAKE_TIMEOUT, link.reader.next()).await else { return Ok(()) };
     let Some(first) = first? else { return Ok(()) };
     let hello = match decode_hello(&first)? {
@@ -132,7 +132,7 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
 }
 
 /// Receives a snapshot from the leader `from`, and records how that went.
-async fn receive_snapshot(replica: &Replica, from: &Name, link: Link) -> io::Result<()> {
+async fn receive_snapshot(replica: &Replica, from: &Name, link: PeerLink) -> io::Result<()> {
     const FINISHED: &str = "snapshot_finished";
     let (name, events, started_at) = (&replica.me.name, &replica.metrics.events, runtime::now());
     let message =

@@ -19,7 +19,7 @@ use crate::lifecycle::process::Process;
 use crate::monitoring::scan::Scanner;
 use crate::monitoring::status::{member_report, startup_report};
 use crate::monitoring::view::{EVENTS_MAX, Survey, add_problems, add_tenant_problems};
-use crate::raft::link::Link;
+use crate::raft::link::PeerLink;
 use crate::random::new_request_id;
 use crate::registry::author::Author;
 
@@ -185,7 +185,7 @@ async fn request_once(
     };
     let timeout = process.settings.request_timeout() * 3 / 2;
     let timed_out = |timeout| format!("no response within {timeout:?}");
-    let opened = runtime::timeout(timeout, Link::open(&*process.host.network, name, address, &hello)).await;
+    let opened = runtime::timeout(timeout, PeerLink::open(&*process.host.network, name, address, &hello)).await;
     let mut link = opened.map_err(|_| timed_out(timeout))?.map_err(|error| error.to_string())?;
     let timeout = if request.digest { DIGEST_TIMEOUT } else { timeout };
     let answer = runtime::timeout(timeout, link.request::<_, Report>(peer::REPORT, &request, peer::REPORT_REPLY)).await;

@@ -17,7 +17,7 @@ use restante_runtime as runtime;
 
 use crate::metrics::history::KEPT_INTERVALS;
 use crate::raft::Member;
-use crate::raft::link::Link;
+use crate::raft::link::PeerLink;
 use crate::replica::Replica;
 
 /// The servers exchange an interval this long after its end, by when they have normally applied its entries.
@@ -123,7 +123,7 @@ async fn exchange_with(
         let request = request_for(replica, window.clone(), latencies_from);
         let request = request.ok_or_else(|| io::Error::other("this server has applied no entry yet"))?;
         let call = async {
-            let link = Link::open(&*replica.host.network, &member.name, &address, &hello).await;
+            let link = PeerLink::open(&*replica.host.network, &member.name, &address, &hello).await;
             let mut link = link.map_err(io::Error::other)?;
             link.request::<_, HistoryReply>(peer::HISTORY, &request, peer::HISTORY_REPLY).await
         };

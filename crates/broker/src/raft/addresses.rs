@@ -14,7 +14,7 @@ use restante_proto::{Name, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::{Instant, Network};
 
-use super::link::{Link, LinkError};
+use super::link::{LinkError, PeerLink};
 use super::types::Member;
 
 /// Minimum time between log lines about one misconfigured peer, which is dialed many times per second.
@@ -111,9 +111,9 @@ impl AddressBook {
     ///
     /// # Errors
     /// Fails if the connection or the handshake fails or times out.
-    pub async fn dial(&self, network: &dyn Network, member: &Member, hello: &Hello) -> Result<Link, LinkError> {
+    pub async fn dial(&self, network: &dyn Network, member: &Member, hello: &Hello) -> Result<PeerLink, LinkError> {
         let (address, timeout) = (self.address_of(member), self.connect_timeout);
-        let opened = Link::open_within(timeout, network, &member.name, &address, hello).await;
+        let opened = PeerLink::open_within(timeout, network, &member.name, &address, hello).await;
         let opened = opened.unwrap_or_else(|| {
             let text = format!(
                 "timed out connecting to {} at {address} after {timeout:?}; if it is running and reachable, \

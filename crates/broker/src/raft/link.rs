@@ -278,7 +278,7 @@ fn write_timed_out() -> io::Error {
 }
 
 /// A connection to another server, after the handshake.
-pub struct Link {
+pub struct PeerLink {
     /// The receiving half.
     pub reader: FrameReader,
     /// The sending half.
@@ -287,7 +287,7 @@ pub struct Link {
     pub connect_time: Duration,
 }
 
-/// An error while opening a [`Link`].
+/// An error while opening a [`PeerLink`].
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
     /// The connection failed.
@@ -328,7 +328,7 @@ impl LinkError {
     }
 }
 
-impl Link {
+impl PeerLink {
     /// Connects to `server` at `address` and performs the handshake. The caller must apply a timeout.
     ///
     /// # Errors
@@ -416,7 +416,7 @@ impl Link {
     /// Waits for a response frame of `kind`.
     ///
     /// # Errors
-    /// As for [`Link::request`].
+    /// As for [`PeerLink::request`].
     pub async fn read_response<A: serde::de::DeserializeOwned>(&mut self, kind: u8) -> io::Result<A> {
         match self.reader.next().await? {
             Some(frame) if frame.kind == kind => decode_payload(&frame.payload),

@@ -29,7 +29,7 @@ use super::addresses::AddressBook;
 use super::clock::ClockReading;
 use super::failure::StorageFailure;
 use super::identity::LocalServer;
-use super::link::{Link, LinkError, transfer_time};
+use super::link::{LinkError, PeerLink, transfer_time};
 use super::messages::{self, AppendReply};
 use super::signals::Signals;
 use super::timeout::timeout_with_allowance;
@@ -50,10 +50,10 @@ const SPARE_LINK_LIFETIME: Duration = Duration::from_millis(500);
 /// The connection of the last request to each peer. openraft makes a new [`PeerNetwork`] for a pre-vote, for the vote and
 /// for replication, and connecting each time would triple the round trips of an election.
 #[derive(Clone, Default)]
-pub struct SpareLinks(Arc<Mutex<BTreeMap<ReplicaId, (Link, Instant)>>>);
+pub struct SpareLinks(Arc<Mutex<BTreeMap<ReplicaId, (PeerLink, Instant)>>>);
 
 impl SpareLinks {
-    fn put(&self, peer: ReplicaId, link: Link) {
+    fn put(&self, peer: ReplicaId, link: PeerLink) {
         let (spares, expiry) = (self.clone(), runtime::now() + SPARE_LINK_LIFETIME);
         self.0.lock().insert(peer, (link, expiry));
         runtime::spawn(async move {
@@ -62,7 +62,7 @@ impl SpareLinks {
         });
     }
 
-    fn take(&self, peer: ReplicaId) -> Option<Link> {
+    fn take(&self, peer: ReplicaId) -> Option<PeerLink> {
         self.0.lock().remove(&peer).map(|(link, _)| link)
     }
 }
@@ -116,7 +116,7 @@ pub struct PeerNetwork {
     shared: NetworkFactory,
     target: ReplicaId,
     member: Member,
-    link: Option<Link>,
+    link: Option<PeerLink>,
     /// Responses still due on `link` for cancelled requests.
     abandoned: Option<AbandonedRequests>,
     /// The [`NetworkFactory::overdue_purge_index`] for which the connection was last dropped. The error lets openraft
@@ -124,7 +124,7 @@ pub struct PeerNetwork {
     last_dropped_for: u64,
     /// A connection attempt in progress. It outlives a cancelled heartbeat, whose timeout may be too short to connect
     /// to a distant peer. The mutex is never contended; it only provides the [`Sync`] that openraft requires.
-    connecting: Mutex<Option<BoxFuture<'static, Result<Link, LinkError>>>>,
+    connecting: Mutex<Option<BoxFuture<'static, Result<PeerLink, LinkError>>>>,
     is_for_heartbeats: bool,
 }
 
@@ -138,7 +138,7 @@ struct AbandonedRequests {
 
 impl PeerNetwork {
     /// Takes the open connection or opens a new one. The caller puts it back only if it is still in a clean state.
-    async fn take_link(&mut self, purpose: Purpose) -> Result<Link, LinkError> {
+    async fn take_link(&mut self, purpose: Purpose) -> Result<PeerLink, LinkError> {
         match (self.link.take(), self.abandoned) {
             (Some(link), None) => return Ok(link),
             (Some(link), Some(abandoned)) if may_still_respond(&link, abandoned.since) => return Ok(link),
@@ -197,7 +197,7 @@ impl PeerNetwork {
 
 /// Returns whether a request sent at `since` is younger than the link's connect time, so that a response is still
 /// plausible.
-fn may_still_respond(link: &Link, since: Instant) -> bool {
+fn may_still_respond(link: &PeerLink, since: Instant) -> bool {
     runtime::now().saturating_duration_since(since) <= link.connect_time
 }
 
@@ -370,7 +370,7 @@ struct InFlight {
 struct AppendStream<'s, S> {
     network: &'s mut PeerNetwork,
     /// `None` once the connection is unusable.
-    link: Option<Link>,
+    link: Option<PeerLink>,
     /// Replies due to earlier streams, which arrive first.
     abandoned: Option<AbandonedRequests>,
     input: futures::stream::Fuse<S>,
@@ -545,7 +545,7 @@ impl<S> Drop for AppendStream<'_, S> {
 }
 
 /// Reads the next frame. Never completes if there is no link.
-async fn next_frame(link: &mut Option<Link>) -> io::Result<Option<Frame>> {
+async fn next_frame(link: &mut Option<PeerLink>) -> io::Result<Option<Frame>> {
     match link {
         Some(link) => link.reader.next().await,
         None => std::future::pending().await,

@@ -17,7 +17,7 @@ use openraft_rt::watch::WatchReceiver as _;
 use tokio::sync::RwLock;
 
 use super::clock::LocalClock;
-use super::link::{FrameReader, Link, decode_payload};
+use super::link::{FrameReader, PeerLink, decode_payload};
 use super::messages::{self, AppendReply, SnapshotBegin};
 use super::signals::Signals;
 use super::state_machine::{SnapshotData, StateStore};
@@ -76,7 +76,7 @@ impl Default for SnapshotGate {
 /// Fails on a connection error or if the local Raft has stopped.
 pub async fn serve_raft(
     raft: Raft,
-    link: Link,
+    link: PeerLink,
     signals: &Signals,
     gate: Arc<SnapshotGate>,
     clock: Arc<LocalClock>,
@@ -87,7 +87,7 @@ pub async fn serve_raft(
         impl Fn() -> Option<Vote> + Send,
     >,
 ) -> io::Result<()> {
-    let Link { mut reader, mut writer, .. } = link;
+    let PeerLink { mut reader, mut writer, .. } = link;
     let (requests, waiting) = tokio::sync::mpsc::channel::<AppendEntriesRequest<TypeConfig>>(PIPELINE_DEPTH);
     let waiting = futures::stream::unfold((waiting, gate), |(mut waiting, gate)| async {
         let request = waiting.recv().await?;
@@ -287,7 +287,7 @@ async fn unless_disconnected<T, E: Into<Box<dyn std::error::Error + Send + Sync>
 pub async fn serve_snapshot(
     raft: Raft,
     store: Arc<StateStore>,
-    mut link: Link,
+    mut link: PeerLink,
     signals: &Signals,
     gate: &SnapshotGate,
 ) -> io::Result<()> {
@@ -296,7 +296,7 @@ pub async fn serve_snapshot(
     if store.divergence().is_some() {
         return Err(io::Error::other("a snapshot would overwrite the state that has diverged"));
     }
-    let Link { mut reader, mut writer, .. } = link;
+    let PeerLink { mut reader, mut writer, .. } = link;
     reader.set_max(limits::SNAPSHOT_FRAME_BYTES_MAX);
     // Unsent keepalives. The leader reads nothing until it has sent every chunk, which can take hours, so a blocking
     // write would deadlock the transfer.

@@ -1,9 +1,9 @@
 //! The consumers that are connected to this server.
 //!
-//! The replicated state says which [`Link`] serves each consumer. This server delivers only over that link, and reports
-//! it as lost once it has no connection for it. A consumer's key is its [`Link::consumer`].
+//! The replicated state says which [`ConsumerLink`] serves each consumer. This server delivers only over that link, and reports
+//! it as lost once it has no connection for it. A consumer's key is its [`ConsumerLink::consumer`].
 
-use restante_proto::messaging::consumer::{Attached, Link};
+use restante_proto::messaging::consumer::{Attached, ConsumerLink};
 use restante_proto::queue::{LeaseStatus, Tags};
 use restante_proto::request::command::Command;
 use restante_proto::wire::client::Reply;
@@ -19,7 +19,7 @@ use crate::registry::{RegistryState, SessionId, SessionRegistry};
 #[derive(Debug)]
 pub(crate) struct LocalConsumer {
     pub session: SessionId,
-    pub link: Link,
+    pub link: ConsumerLink,
     /// The next offset to deliver from an inbox, or the next tag from a queue.
     pub next: u64,
     /// Whether a fetch is in progress for it.
@@ -39,7 +39,7 @@ pub(crate) struct LocalConsumer {
 }
 
 impl LocalConsumer {
-    pub fn new(session: SessionId, link: Link, next: u64) -> Self {
+    pub fn new(session: SessionId, link: ConsumerLink, next: u64) -> Self {
         Self {
             session,
             link,
@@ -124,7 +124,7 @@ impl RegistryState {
     }
 
     /// Whether a session or a stream on this server serves `link`.
-    pub(super) fn is_connected(&self, link: Link) -> bool {
+    pub(super) fn is_connected(&self, link: ConsumerLink) -> bool {
         self.consumers.get(&link.consumer).is_some_and(|local| local.link == link) || self.streams.contains_key(&link)
     }
 
@@ -135,7 +135,11 @@ impl RegistryState {
     }
 
     /// Reports as lost those of `links` that have no connection here. Returns the batch of the last report, if any.
-    pub fn report_lost(&mut self, links: impl IntoIterator<Item = Link>, closed_by_client: bool) -> Option<u64> {
+    pub fn report_lost(
+        &mut self,
+        links: impl IntoIterator<Item = ConsumerLink>,
+        closed_by_client: bool,
+    ) -> Option<u64> {
         let mut batch = None;
         for link in links {
             if !self.is_connected(link) {
@@ -206,13 +210,13 @@ impl RegistryState {
 
     /// Returns the consumer only if it is still attached through `session` and `link`. A consumer that resumes restarts
     /// from its ack floor, so payloads fetched for its old link would arrive out of order.
-    pub fn consumer_on(&mut self, link: Link, session: SessionId) -> Option<&mut LocalConsumer> {
+    pub fn consumer_on(&mut self, link: ConsumerLink, session: SessionId) -> Option<&mut LocalConsumer> {
         self.consumers.get_mut(&link.consumer).filter(|consumer| (consumer.session, consumer.link) == (session, link))
     }
 
     /// Stops delivering over a link that the state has ended, because further deliveries would not be marked as
     /// redelivered for the next consumer.
-    pub(super) fn on_consumer_detached(&mut self, link: Link) {
+    pub(super) fn on_consumer_detached(&mut self, link: ConsumerLink) {
         if let Some(id) = self.consumers.get(&link.consumer).filter(|it| it.link == link).map(|it| it.session) {
             self.remove_consumer(link.consumer);
             self.reply(id, Reply::ConsumerDetached(link));
@@ -255,7 +259,7 @@ mod tests {
 
     #[test]
     fn ack_is_urgent_when_prefetch_is_full_or_a_receipt_is_due() {
-        let mut consumer = LocalConsumer::new(1, Link::default(), 1);
+        let mut consumer = LocalConsumer::new(1, ConsumerLink::default(), 1);
         assert!(!consumer.is_ack_urgent(Offset(9), true), "no receipt requested");
         consumer.note_receipt_requested(Offset(11));
         consumer.note_receipt_requested(Offset(14));

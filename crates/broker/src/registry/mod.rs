@@ -37,7 +37,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
-use restante_proto::messaging::consumer::Link;
+use restante_proto::messaging::consumer::ConsumerLink;
 use restante_proto::routing::ConnectionId;
 use restante_proto::wire::client::Reply;
 use restante_proto::{ClusterId, ErrorCode, Id, Name, Origin, ServerAddress};
@@ -120,7 +120,7 @@ pub(crate) struct RegistryState {
     /// Whether the cluster may have been paused before the last applied entry.
     may_be_paused: bool,
     /// The open WebSockets and event streams of each polling consumer.
-    streams: BTreeMap<Link, Streams>,
+    streams: BTreeMap<ConsumerLink, Streams>,
     /// The long polls in progress.
     pub watchers: Watchers,
     /// Recent presence changes.

@@ -127,7 +127,7 @@ impl RegistryState {
 
 #[cfg(test)]
 mod tests {
-    use restante_proto::messaging::consumer::Link;
+    use restante_proto::messaging::consumer::ConsumerLink;
     use restante_proto::{ClusterId, Epoch, Id, Name, Origin, Sequence};
 
     use super::*;
@@ -145,7 +145,7 @@ mod tests {
             let mut registry = registry.lock();
             registry
                 .consumers
-                .insert(inbox, LocalConsumer::new(id, Link { consumer: inbox, epoch, connection: 0 }, next));
+                .insert(inbox, LocalConsumer::new(id, ConsumerLink { consumer: inbox, epoch, connection: 0 }, next));
             registry.release_relayed(id);
             registry.drain(id).relayed.len()
         };

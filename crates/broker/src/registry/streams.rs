@@ -4,7 +4,7 @@
 //! closes, and reports an open one again whenever the state takes its client offline. That happens when the leader
 //! mistakes this server for down, and when the consumer closes a second stream on another server.
 
-use restante_proto::messaging::consumer::{Attach, ConsumerSource, Link, Transport};
+use restante_proto::messaging::consumer::{Attach, ConsumerLink, ConsumerSource, Transport};
 use restante_proto::{Name, RegistrationId, RequestId};
 
 use crate::registry::author::Author;
@@ -20,7 +20,7 @@ pub(crate) struct Streams {
 
 impl SessionRegistry {
     /// Records new streams of a consumer, and resumes it here unless the link `is_known` to the state.
-    pub fn open_stream(&self, link: Link, new: Streams, is_known: bool) {
+    pub fn open_stream(&self, link: ConsumerLink, new: Streams, is_known: bool) {
         let mut registry = self.lock();
         registry.streams.entry(link).and_modify(|streams| streams.count += new.count).or_insert(new);
         if !is_known {
@@ -30,7 +30,7 @@ impl SessionRegistry {
     }
 
     /// Records the end of a stream, and reports it if it was the consumer's last one here.
-    pub fn close_stream(&self, link: Link) {
+    pub fn close_stream(&self, link: ConsumerLink) {
         let mut registry = self.lock();
         let Some(streams) = registry.streams.get_mut(&link) else { return };
         streams.count -= 1;
@@ -45,7 +45,8 @@ impl SessionRegistry {
 impl RegistryState {
     /// Resumes the consumers that stream from one inbox, or from any. The state rejects those that have ended.
     pub(super) fn resume_streams(&mut self, inbox: Option<RegistrationId>) {
-        let streams = self.streams.range(Link { consumer: inbox.unwrap_or_default(), ..Link::default() }..);
+        let streams =
+            self.streams.range(ConsumerLink { consumer: inbox.unwrap_or_default(), ..ConsumerLink::default() }..);
         for (link, streams) in streams.take_while(|(link, _)| inbox.is_none_or(|inbox| inbox == link.consumer)) {
             let source = ConsumerSource::Inbox { registration: None };
             let attach =

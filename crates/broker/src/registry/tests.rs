@@ -56,8 +56,8 @@ fn attached(origin: Origin, epoch: u64) -> Effect {
     Effect::Responded { origin, principal: Principal(0), request_id: REQUEST_ID, response: answer }
 }
 
-fn link(epoch: u64) -> Link {
-    Link { consumer: INBOX, epoch: Epoch(epoch), connection: 0 }
+fn link(epoch: u64) -> ConsumerLink {
+    ConsumerLink { consumer: INBOX, epoch: Epoch(epoch), connection: 0 }
 }
 
 fn left(server: &str, epoch: u64) -> Effect {
@@ -115,7 +115,10 @@ fn only_the_local_copy_of_an_attach_takes_effect() {
     registry.lock().effect(&attached(ORIGIN, 1));
     assert!(matches!(
         replies(&registry, id)[..],
-        [Reply::Attached { request_id: REQUEST_ID, attached: Attached { link: Link { epoch: Epoch(1), .. }, .. } }]
+        [Reply::Attached {
+            request_id: REQUEST_ID,
+            attached: Attached { link: ConsumerLink { epoch: Epoch(1), .. }, .. }
+        }]
     ));
     assert!(registry.lock().consumers.contains_key(&INBOX));
     registry.lock().effect(&attached(ORIGIN, 1));
@@ -132,7 +135,7 @@ fn stale_attach_does_not_take_the_inbox_from_a_newer_session() {
     (0..2).for_each(|_| registry.lock().effect(&attached(ORIGIN, 1)));
     assert!(matches!(
         replies(&registry, new)[..],
-        [Reply::Attached { attached: Attached { link: Link { epoch: Epoch(1), .. }, .. }, .. }]
+        [Reply::Attached { attached: Attached { link: ConsumerLink { epoch: Epoch(1), .. }, .. }, .. }]
     ));
     request_attach(&registry, old);
     let response = Response::Rejected(ErrorCode::AttachedElsewhere);
@@ -172,7 +175,7 @@ fn newer_epoch_wins_over_newer_session() {
     registry.lock().effect(&attached(ORIGIN, 2));
     assert!(matches!(
         replies(&registry, old)[..],
-        [_, Reply::Attached { attached: Attached { link: Link { epoch: Epoch(2), .. }, .. }, .. }]
+        [_, Reply::Attached { attached: Attached { link: ConsumerLink { epoch: Epoch(2), .. }, .. }, .. }]
     ));
     assert_eq!(registry.lock().consumers[&INBOX].session, old);
 }
@@ -360,7 +363,7 @@ fn lost(connection: u32, closed_by_client: bool) -> String {
     format!(
         "{:?}",
         Command::ConsumerLost {
-            link: Link { consumer: CONSUMER, epoch: Epoch(0), connection },
+            link: ConsumerLink { consumer: CONSUMER, epoch: Epoch(0), connection },
             server: "a",
             closed_by_client
         }
@@ -375,11 +378,11 @@ fn each_copy_of_an_attach_links_its_own_connection() {
     for session in [old, new] {
         assert!(matches!(
             replies(&registry, session)[..],
-            [Reply::Attached { attached: Attached { link: Link { consumer: CONSUMER, .. }, .. }, .. }]
+            [Reply::Attached { attached: Attached { link: ConsumerLink { consumer: CONSUMER, .. }, .. }, .. }]
         ));
     }
     registry.lock().effect(&Effect::ConsumerDetached {
-        link: Link { consumer: CONSUMER, epoch: Epoch(0), connection: 1 },
+        link: ConsumerLink { consumer: CONSUMER, epoch: Epoch(0), connection: 1 },
         server: name("a"),
     });
     registry.close_session(old);

@@ -15,7 +15,7 @@ use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};
 
 use crate::controller::STATUS_INTERVAL;
-use crate::raft::link::{Link, LinkError, transfer_time};
+use crate::raft::link::{LinkError, PeerLink, transfer_time};
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 use crate::replication::proposer::Proposer;
@@ -63,7 +63,7 @@ struct Forwarder<'a> {
 
 /// A connection to a remote leader.
 struct Connection {
-    link: Link,
+    link: PeerLink,
     ping: Ping,
 }
 
@@ -111,7 +111,7 @@ impl Forwarder<'_> {
         }
     }
 
-    async fn connect(&mut self) -> Result<Link, LinkError> {
+    async fn connect(&mut self) -> Result<PeerLink, LinkError> {
         let Replica { signals, addresses, host, me, .. } = self.replica;
         let Some(member) = self.replica.member(self.to) else {
             return Err(LinkError::Protocol(format!("the leader's replica id {} is not in the membership", self.to)));

@@ -26,7 +26,7 @@ use tokio::sync::mpsc;
 
 use crate::controller::{SLOW_SYNC_TIME, Verdict};
 use crate::raft::EntryBody;
-use crate::raft::link::Link;
+use crate::raft::link::PeerLink;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 use crate::replication::resends::{LargeSend, shorten_batch};
@@ -381,7 +381,7 @@ pub(crate) async fn serve_forward(
     replica: &Replica,
     proposer: &Proposer,
     from: Option<ReplicaId>,
-    mut link: Link,
+    mut link: PeerLink,
 ) -> io::Result<()> {
     // An entry larger than a peer frame could never be replicated, and would block the log.
     link.reader.set_max(limits::ENTRY_BYTES_MAX);

@@ -23,7 +23,7 @@ use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Event, Instant, Probe};
 use tokio::sync::Notify;
 
-use crate::raft::link::Link;
+use crate::raft::link::PeerLink;
 use crate::replica::Replica;
 use crate::replication::proposer::PEER_IDLE_TIMEOUT;
 
@@ -225,7 +225,7 @@ fn has_overdue_timers(replica: &Replica) -> bool {
 /// The server that confirms rounds.
 enum Leader {
     Local(Confirmations),
-    Remote(Link),
+    Remote(PeerLink),
 }
 
 impl Leader {
@@ -272,7 +272,7 @@ impl Leader {
 pub(crate) async fn serve_read_index(
     replica: &Arc<Replica>,
     from: Option<ReplicaId>,
-    mut link: Link,
+    mut link: PeerLink,
 ) -> io::Result<()> {
     let mut confirmations = Confirmations::new();
     loop {

@@ -18,7 +18,7 @@ use restante_proto::wire::peer::{self, Hello, Purpose, RelayRecipient, RelayRun}
 use restante_runtime::{self as runtime, Probe};
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use crate::raft::link::{Link, decode_payload, transfer_time};
+use crate::raft::link::{PeerLink, decode_payload, transfer_time};
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 use crate::replication::proposer::PEER_IDLE_TIMEOUT;
@@ -133,7 +133,7 @@ async fn send_transfers(replica: &Replica, links: &RelayLinks, server: ReplicaId
 }
 
 /// Writes `frames` and a ping, and waits for the answer.
-async fn exchange(replica: &Replica, link: &mut Link, mut frames: BytesMut) -> io::Result<()> {
+async fn exchange(replica: &Replica, link: &mut PeerLink, mut frames: BytesMut) -> io::Result<()> {
     frame::put(&mut frames, peer::PING, &(), &[]);
     let timeout = replica.settings.request_timeout() + replica.verdict().commit_allowance + 2 * link.connect_time;
     let allowance = transfer_time(frames.len() as u64);
@@ -148,7 +148,7 @@ pub(crate) async fn serve_relay(
     reads: &ReadIndex,
     links: &RelayLinks,
     hello: &Hello,
-    mut link: Link,
+    mut link: PeerLink,
 ) -> io::Result<()> {
     let from = hello.from.ok_or_else(|| io::Error::other("a relaying server has no replica id"))?;
     let number = *links.incoming.lock().entry(from).and_modify(|count| *count += 1).or_default();

@@ -11,7 +11,7 @@ use crate::connection::driver;
 use crate::connection::shared::{Handle, ResponseFuture, Shared};
 use crate::error::Error;
 use crate::message::Registration;
-use crate::session::{Response, Session};
+use crate::session::{ClientSession, Response};
 use crate::settings::ClientSettings;
 use restante_proto::messaging::internal::is_reply_name;
 use restante_proto::request::operation::Operation;
@@ -108,11 +108,11 @@ impl Client {
         runtime::rng().fill_bytes(&mut seed);
         let (timeout, close_timeout) = (settings.timeout, settings.close_timeout);
         let dialer = Dialer::new(&settings, host.network)?;
-        let shared = Arc::new(Shared::new(Session::new(settings, seed), runtime::now));
+        let shared = Arc::new(Shared::new(ClientSession::new(settings, seed), runtime::now));
         let (sender, server) = watch(None);
         drop(runtime::spawn(driver::drive(Arc::clone(&shared), dialer, sender)));
         let client = Self { handle: Arc::new(Handle(shared)), server, timeout, close_timeout };
-        client.request(Session::start).await?;
+        client.request(ClientSession::start).await?;
         Ok(client)
     }
 
@@ -137,7 +137,7 @@ impl Client {
         }
     }
 
-    pub(super) fn request(&self, work: impl FnOnce(&mut Session, Duration, usize)) -> ResponseFuture {
+    pub(super) fn request(&self, work: impl FnOnce(&mut ClientSession, Duration, usize)) -> ResponseFuture {
         self.handle.0.request(|session, now, token| work(session, now, token))
     }
 

@@ -15,7 +15,7 @@ use super::settle::outcome;
 use crate::connection::shared::{LazyNow, Shared, State};
 use crate::error::Error;
 use crate::message::{AckTarget, Acker, Delivery, DeliveryBatch, Message, Settling};
-use crate::session::{Hold, Next, Response, Session, Token};
+use crate::session::{ClientSession, Hold, Next, Response, Token};
 use restante_proto::messaging::internal::is_reply_name;
 use restante_proto::messaging::sharing::Address;
 use restante_proto::queue::{LeaseStatus, Nack};
@@ -93,12 +93,12 @@ impl Attachment {
         runtime::observe(|| Event::ClientAck { inbox: self.name.to_string(), offset: last.0, cumulative });
     }
 
-    fn hold(&self, session: &mut Session, offset: Offset) -> Result<Hold, Error> {
+    fn hold(&self, session: &mut ClientSession, offset: Offset) -> Result<Hold, Error> {
         if self.open.load(Relaxed) { session.hold(self.key, offset) } else { Err(Error::Closed) }
     }
 
     /// Starts detaching, unless that has already happened.
-    fn detach(&self, session: &mut Session, token: Option<Token>) {
+    fn detach(&self, session: &mut ClientSession, token: Option<Token>) {
         if self.open.swap(false, Relaxed) {
             session.detach(self.key, token);
         }

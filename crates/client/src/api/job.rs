@@ -17,7 +17,7 @@ use super::queue_management::pause_for;
 use crate::connection::shared::Shared;
 use crate::error::Error;
 use crate::message::{Delivery, Interruption, Message, give_up, millis_rounded_up};
-use crate::session::{FULL_PAUSE_MAX, FULL_PAUSE_MIN, LeaseId, Response, Session, Token};
+use crate::session::{ClientSession, FULL_PAUSE_MAX, FULL_PAUSE_MIN, LeaseId, Response, Token};
 use restante_proto::job::dependencies::{Dependency, JobRef};
 use restante_proto::messaging::sharing::{Address, Delivered};
 use restante_proto::queue::{Nack, build_id, check_lease};
@@ -35,7 +35,7 @@ pub(super) struct Source {
 
 impl Source {
     /// Queues a settlement. It wakes the driver only if a command is due.
-    fn settle(&self, queue: impl FnOnce(&mut Session, Token)) -> AckFuture {
+    fn settle(&self, queue: impl FnOnce(&mut ClientSession, Token)) -> AckFuture {
         let token = self.shared.with_lazy_time(|state, _| {
             let token = state.responses.add();
             queue(&mut state.session, token);

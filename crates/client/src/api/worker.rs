@@ -20,7 +20,7 @@ use super::queue_consumer::QueueConsumer;
 use crate::connection::shared::Shared;
 use crate::error::Error;
 use crate::message::Interruption;
-use crate::session::{LeaseId, NextWork, Session, Work};
+use crate::session::{ClientSession, LeaseId, NextWork, Work};
 use crate::settings::WorkerOptions;
 use restante_proto::queue::{LeaseStatus, Nack};
 use restante_proto::{ConsumerId, Name, Tag};
@@ -73,7 +73,7 @@ struct Inner {
 }
 
 impl Inner {
-    fn change<R>(&self, change: impl FnOnce(&mut Session, Duration) -> R) -> R {
+    fn change<R>(&self, change: impl FnOnce(&mut ClientSession, Duration) -> R) -> R {
         self.shared.with(|state, now| state.change_worker(|session| change(session, now)))
     }
 }

@@ -74,7 +74,7 @@ mod tests {
     use std::task::Wake;
 
     use super::*;
-    use crate::session::Session;
+    use crate::session::ClientSession;
     use crate::settings::ClientSettings;
 
     /// A waker that counts its wakeups.
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn waiters_are_served_fifo_and_cancelled_ones_are_removed() {
-        let session = Session::new(ClientSettings::new(["a:1"]), [0; 32]);
+        let session = ClientSession::new(ClientSettings::new(["a:1"]), [0; 32]);
         let shared = Shared::new(session, restante_runtime::now);
         let woken = Arc::new(Woken(AtomicUsize::new(0)));
         let waker = Waker::from(woken.clone());

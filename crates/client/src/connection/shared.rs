@@ -20,7 +20,7 @@ use tokio::sync::OnceCell;
 use super::waitlist::Waitlist;
 use crate::error::{Error, ReceiptError, SendError};
 use crate::message::PublishAck;
-use crate::session::{Output, Response, Session, Token};
+use crate::session::{ClientSession, Output, Response, Token};
 use restante_proto::Sequence;
 use restante_proto::messaging::sharing::DeliveryOutcome;
 use restante_runtime::Instant;
@@ -35,7 +35,7 @@ pub(crate) struct Shared {
 }
 
 pub(crate) struct State {
-    pub(crate) session: Session,
+    pub(crate) session: ClientSession,
     pub(crate) publish_acks: Tickets<Result<PublishAck, SendError>>,
     pub(crate) receipts: Tickets<Result<DeliveryOutcome, ReceiptError>>,
     pub(crate) responses: Tickets<Result<Response, Error>>,
@@ -73,7 +73,7 @@ impl From<LazyNow<'_>> for Duration {
 }
 
 impl Shared {
-    pub(crate) fn new(session: Session, clock: fn() -> Instant) -> Self {
+    pub(crate) fn new(session: ClientSession, clock: fn() -> Instant) -> Self {
         let state = State {
             session,
             publish_acks: Tickets::default(),
@@ -136,7 +136,7 @@ impl Shared {
     }
 
     /// Submits a request and returns the future for its response.
-    pub(crate) fn request(self: &Arc<Self>, work: impl FnOnce(&mut Session, Duration, Token)) -> ResponseFuture {
+    pub(crate) fn request(self: &Arc<Self>, work: impl FnOnce(&mut ClientSession, Duration, Token)) -> ResponseFuture {
         let token = self.with_and_notify(|state, now| {
             let token = state.responses.add();
             work(&mut state.session, now, token);
@@ -186,7 +186,7 @@ impl State {
     }
 
     /// Runs a step of a worker, and wakes the driver only if that has made a command due or a timer earlier.
-    pub(crate) fn change_worker<R>(&mut self, change: impl FnOnce(&mut Session) -> R) -> R {
+    pub(crate) fn change_worker<R>(&mut self, change: impl FnOnce(&mut ClientSession) -> R) -> R {
         let due = self.session.next_timer();
         let result = change(&mut self.session);
         self.driver_notified |= self.session.has_settlements() || self.session.next_timer() != due;

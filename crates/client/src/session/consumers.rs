@@ -12,10 +12,10 @@ use super::acks::InboxProgress;
 use super::jobs::answer_watches;
 use super::leases::Leases;
 use super::requests::{PendingRequest, RequestKind};
-use super::{Error, Output, Response, Session, Token};
+use super::{ClientSession, Error, Output, Response, Token};
 use crate::settings::ConsumeOptions;
 use restante_proto::messaging::consumer::{
-    ATTACH_RETRIES_MAX, Attach, Attached, ConsumerLabel, ConsumerSource, Link, Transport,
+    ATTACH_RETRIES_MAX, Attach, Attached, ConsumerLabel, ConsumerLink, ConsumerSource, Transport,
 };
 use restante_proto::messaging::retention::Start;
 use restante_proto::request::command::Command;
@@ -39,7 +39,7 @@ pub(super) enum Phase {
 
 /// One of the application's consumers.
 #[derive(Debug)]
-pub(super) struct Consumer {
+pub(super) struct ConsumerState {
     pub(super) name: Name,
     source: ConsumerSource,
     /// The prefetch in its `Attach`.
@@ -67,7 +67,7 @@ pub(super) struct Consumer {
     pub(super) inbox: InboxProgress,
 }
 
-impl Consumer {
+impl ConsumerState {
     fn new(name: &Name, source: ConsumerSource, prefetch: u32) -> Self {
         Self {
             name: name.clone(),
@@ -125,7 +125,7 @@ impl Consumer {
 /// All consumers, indexed by the key that their handles hold.
 #[derive(Debug, Default)]
 pub(super) struct Consumers {
-    pub(super) all: Slab<Consumer>,
+    pub(super) all: Slab<ConsumerState>,
     /// The keys of those that the cluster knows and that have not ended.
     pub(super) by_id: FxHashMap<(Id, Epoch), usize>,
     /// Keys of consumers with frames to transmit.
@@ -147,12 +147,12 @@ impl Consumers {
     }
 }
 
-impl Session {
+impl ClientSession {
     /// Attaches to an inbox. Completes with [`Response::ConsumerAttached`].
     pub fn attach(&mut self, now: Duration, name: &Name, prefetch: u32, token: Token) {
         self.add_consumer(
             Some(now),
-            Consumer::new(name, ConsumerSource::Inbox { registration: None }, prefetch),
+            ConsumerState::new(name, ConsumerSource::Inbox { registration: None }, prefetch),
             token,
         );
     }
@@ -163,16 +163,17 @@ impl Session {
         let label = ConsumerLabel { name: options.name.clone().or(defaults.name), ..defaults };
         let ConsumeOptions { lease_ms, shares_process, confirms_stops, .. } = *options;
         let source = ConsumerSource::Queue { lease_ms, reports_starts: true, shares_process, label, confirms_stops };
-        let consumer = Consumer { auto_extend: options.auto_extend, ..Consumer::new(queue, source, options.prefetch) };
+        let consumer =
+            ConsumerState { auto_extend: options.auto_extend, ..ConsumerState::new(queue, source, options.prefetch) };
         self.add_consumer(Some(now), consumer, token);
     }
 
     /// Attaches to a cursor. Completes with [`Response::CursorAttached`], and has no timeout without `now`.
     pub fn attach_cursor(&mut self, now: Option<Duration>, topic: &Name, cursor: Name, start: Start, token: Token) {
-        self.add_consumer(now, Consumer::new(topic, ConsumerSource::Cursor { cursor, start }, 0), token);
+        self.add_consumer(now, ConsumerState::new(topic, ConsumerSource::Cursor { cursor, start }, 0), token);
     }
 
-    fn add_consumer(&mut self, now: Option<Duration>, consumer: Consumer, token: Token) {
+    fn add_consumer(&mut self, now: Option<Duration>, consumer: ConsumerState, token: Token) {
         if let Some(error) = self.unusable() {
             return self.respond(Some(token), Err(error));
         }
@@ -194,7 +195,7 @@ impl Session {
 
     /// Handles the reply to an `Attach`, whether initial or resuming.
     pub(super) fn on_attached(&mut self, request_id: RequestId, attached: Attached) -> Result<(), &'static str> {
-        let Link { consumer: id, epoch, .. } = attached.link;
+        let ConsumerLink { consumer: id, epoch, .. } = attached.link;
         let known = self.consumers.by_id.get(&(id, epoch)).copied();
         let key = match self.requests.kind_of(request_id) {
             Some(&RequestKind::Attach { consumer }) => consumer,
@@ -282,7 +283,7 @@ impl Session {
     }
 
     /// Resumes a consumer that the current connection no longer serves. The reply says whether it still exists.
-    pub(super) fn on_consumer_detached(&mut self, link: Link) {
+    pub(super) fn on_consumer_detached(&mut self, link: ConsumerLink) {
         if let Some(&key) = self.consumers.by_id.get(&(link.consumer, link.epoch))
             && self.consumers.all[key].connection == link.connection
         {
@@ -323,8 +324,8 @@ impl Session {
                 self.outputs.push_back(Output::Arrived(key));
                 return self.detach_if_settled(key);
             }
-            // `Session::close` is already detaching this consumer, or has done so.
-            Some(Consumer { phase: Phase::Closing(_) | Phase::Detaching, .. }) | None => {}
+            // `ClientSession::close` is already detaching this consumer, or has done so.
+            Some(ConsumerState { phase: Phase::Closing(_) | Phase::Detaching, .. }) | None => {}
             Some(_) => drop(self.consumers.all.remove(key)),
         }
         self.respond(token, Ok(Response::Done));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::leases::LeaseId;
 use super::producer::{AckWaiter, Destination, ProducerState, State};
-use super::{AbortReason, Error, PublishAck, Response, SendError, Session, Token};
+use super::{AbortReason, ClientSession, Error, PublishAck, Response, SendError, Token};
 use crate::message::Message;
 use restante_proto::messaging::sharing::{AckAndSend, Address, Delivered, Recipients, ResultHeader, SendOptions};
 use restante_proto::queue::LeaseStatus;
@@ -24,7 +24,7 @@ pub(super) struct PendingAckAndSend {
     pub(super) is_repeated: bool,
 }
 
-impl Session {
+impl ClientSession {
     /// The key of the shared producer of `sender`. It opens with its first send, and closes with the session.
     pub fn implicit_producer(&mut self, sender: &Name) -> Result<usize, Error> {
         self.shared_producer(sender, false)

@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::acks::{ACK_LINGER, Flush, InboxProgress};
 use super::consumers::Phase;
 use super::requests::RequestKind;
-use super::{Error, Output, Response, Session, TRANSMIT_BYTES, Token};
+use super::{ClientSession, Error, Output, Response, TRANSMIT_BYTES, Token};
 use crate::message::{Acker, Delivery};
 use restante_proto::request::command::Headers;
 use restante_proto::wire::client::{REQUEST_KIND, Request};
@@ -24,7 +24,7 @@ pub enum Next {
     Ended(Option<Error>),
 }
 
-impl Session {
+impl ClientSession {
     /// Queues delivered messages for the application, skipping duplicates.
     pub(super) fn on_deliver(
         &mut self,

@@ -9,7 +9,9 @@ use rustc_hash::FxHashMap;
 use super::consumers::Phase;
 use super::inbox::unpack;
 use super::leases::{Entry, FULL_PAUSE_MAX, LeaseId, Leases};
-use super::{Error, Output, RETRY_DELAY, Response, Session, TRANSMIT_BYTES, Token, is_transient, random_request_id};
+use super::{
+    ClientSession, Error, Output, RETRY_DELAY, Response, TRANSMIT_BYTES, Token, is_transient, random_request_id,
+};
 use crate::message::{Delivery, Interruption};
 use restante_proto::queue::{LeaseStatus, Nack, Settlement, Tags};
 use restante_proto::wire::client::DeliveryRun;
@@ -40,7 +42,7 @@ pub enum NextJob {
     Ended(Option<Error>),
 }
 
-impl Session {
+impl ClientSession {
     /// Queues leased messages for the application, skipping duplicates.
     pub(super) fn on_leased(
         &mut self,
@@ -133,7 +135,7 @@ impl Session {
         self.jobs.leases.get(&lease.consumer)?.stop_status(lease.tag.0).map(Error::LeaseEnded)
     }
 
-    /// Like [`Session::settle_lease`], even if the lease waits for its handler or belongs to another session.
+    /// Like [`ClientSession::settle_lease`], even if the lease waits for its handler or belongs to another session.
     pub fn end_lease(&mut self, lease: LeaseId, mut nack: Option<Nack>, token: Option<Token>) {
         if let Some(error) = self.ended.clone() {
             return self.respond(token, Err(error));
@@ -206,7 +208,7 @@ impl Session {
         self.change_leases(lease.consumer, |leases| leases.extend(now, lease.tag.0, lease_ms, token));
     }
 
-    /// Whether [`Session::transmit`] has a `Settle` to send. If not, taking or settling a job needs no driver.
+    /// Whether [`ClientSession::transmit`] has a `Settle` to send. If not, taking or settling a job needs no driver.
     pub fn has_settlements(&self) -> bool {
         !self.jobs.ready.is_empty()
     }

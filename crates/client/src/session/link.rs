@@ -8,7 +8,7 @@ use super::bandwidth::BandwidthEstimate;
 use super::heartbeat::{Heartbeat, INTERVALS};
 use super::login::Login;
 use super::servers::{Servers, is_revocation};
-use super::{Error, Output, Session};
+use super::{ClientSession, Error, Output};
 use crate::settings::ClientSettings;
 use restante_proto::security::auth::{AuthFailure, Secret};
 use restante_proto::wire::client::{REQUEST_KIND, Request};
@@ -34,7 +34,7 @@ enum Phase {
 
 /// The connection's state.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct ServerLink {
     phase: Phase,
     pub(super) servers: Servers,
     /// The protocol versions that the connected server supports.
@@ -82,7 +82,7 @@ const CONNECT_TIMEOUT_FACTOR_MAX: u32 = 4;
 /// Round trips allowed for a handshake. Before a server refuses a login, it connects to the leader and catches up.
 const HANDSHAKE_ROUND_TRIPS: u32 = 7;
 
-impl Link {
+impl ServerLink {
     pub(super) fn new(settings: &ClientSettings) -> Self {
         Self {
             phase: Phase::Waiting { at: Duration::ZERO },
@@ -209,7 +209,7 @@ impl Link {
     }
 }
 
-impl Session {
+impl ClientSession {
     /// Returns a function that postpones a deadline which has passed at `now`, if `timeout` may be
     /// [extended](ClientSettings::extends_default_timeout). The result is when to check the deadline again.
     pub fn extender(&self, now: Duration, timeout: Duration) -> impl Fn(Duration) -> Duration + Copy + use<> {

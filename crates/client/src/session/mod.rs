@@ -1,7 +1,7 @@
 //! The client's protocol state machine.
 //!
-//! A [`Session`] has no I/O, async code or clock. Its driver reports events with the time since the session started,
-//! executes its [`Output`]s, and collects frames with [`Session::transmit`].
+//! A [`ClientSession`] has no I/O, async code or clock. Its driver reports events with the time since the session started,
+//! executes its [`Output`]s, and collects frames with [`ClientSession::transmit`].
 //!
 //! Operations that are unanswered when a connection is lost are resent in order on the next one. This is safe because
 //! sends have sequence numbers, requests have request ids, and acks and confirmations are monotonic.
@@ -49,7 +49,7 @@ use self::jobs::Jobs;
 pub use self::jobs::NextJob;
 pub use self::leases::LeaseId;
 pub(crate) use self::leases::{FULL_PAUSE_MAX, FULL_PAUSE_MIN};
-use self::link::Link;
+use self::link::ServerLink;
 pub use self::nacks::Hold;
 pub use self::producer::DestinationKind;
 use self::producers::Producers;
@@ -76,11 +76,11 @@ pub type Token = usize;
 /// An action or result for the driver.
 #[derive(Debug)]
 pub enum Output {
-    /// Call the application's token source, then [`Session::token_fetched`].
+    /// Call the application's token source, then [`ClientSession::token_fetched`].
     FetchToken,
-    /// Open a connection to this address, then call [`Session::connected`] or [`Session::disconnected`].
+    /// Open a connection to this address, then call [`ClientSession::connected`] or [`ClientSession::disconnected`].
     Connect { address: String },
-    /// Close the connection or cancel the attempt, without calling [`Session::disconnected`].
+    /// Close the connection or cancel the attempt, without calling [`ClientSession::disconnected`].
     Disconnect,
     /// The connected server has changed.
     Attached(Option<ServerAddress>),
@@ -96,7 +96,7 @@ pub enum Output {
     Arrived(usize),
     /// The consumer's acks are durable up to this offset.
     Acked { consumer: usize, up_to: u64 },
-    /// The session has ended: write the output of [`Session::transmit`], then close the connection.
+    /// The session has ended: write the output of [`ClientSession::transmit`], then close the connection.
     Finish,
 }
 
@@ -120,7 +120,7 @@ pub enum Response {
         answer: Box<Answer>,
         messages: Vec<Delivery>,
     },
-    /// The outcome of each send that one [`Session::send_batch`] queued.
+    /// The outcome of each send that one [`ClientSession::send_batch`] queued.
     Batch(Vec<Result<PublishAck, SendError>>),
     /// Success without a value.
     Done,
@@ -135,7 +135,7 @@ pub enum Response {
     },
 }
 
-/// Soft limit on the bytes that one [`Session::transmit`] call produces. The rest stays in the session, which keeps it
+/// Soft limit on the bytes that one [`ClientSession::transmit`] call produces. The rest stays in the session, which keeps it
 /// for retries anyway.
 const TRANSMIT_BYTES: usize = 256 << 10;
 /// Minimum time between timer scans, per thousand producers. Each scan visits every producer, and with thousands of
@@ -145,10 +145,10 @@ const SCAN_PAUSE: Duration = Duration::from_millis(1);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The protocol state of one client.
-pub struct Session {
+pub struct ClientSession {
     settings: ClientSettings,
     rng: StdRng,
-    link: Link,
+    link: ServerLink,
     requests: Requests,
     producers: Producers,
     consumers: Consumers,
@@ -164,11 +164,11 @@ pub struct Session {
     ended: Option<Error>,
 }
 
-impl Session {
+impl ClientSession {
     /// Creates a session that connects on its first tick. `seed` determines its request ids and backoff jitter.
     pub fn new(settings: ClientSettings, seed: [u8; 32]) -> Self {
         Self {
-            link: Link::new(&settings),
+            link: ServerLink::new(&settings),
             settings,
             rng: StdRng::from_seed(seed),
             requests: Requests::default(),
@@ -310,7 +310,7 @@ impl Session {
         Ok(())
     }
 
-    /// Runs expired timers. Call it at [`Session::next_tick`]; extra calls are harmless.
+    /// Runs expired timers. Call it at [`ClientSession::next_tick`]; extra calls are harmless.
     pub fn tick(&mut self, now: Duration) {
         self.tick_link(now);
         if self.due.is_some_and(|due| due <= now) {
@@ -333,7 +333,7 @@ impl Session {
         self.close_if_done();
     }
 
-    /// The time at which [`Session::tick`] must next be called.
+    /// The time at which [`ClientSession::tick`] must next be called.
     pub fn next_tick(&self) -> Option<Duration> {
         [self.link.next_tick(&self.settings), self.due, self.closing.filter(|_| self.ended.is_none())]
             .into_iter()
@@ -341,7 +341,7 @@ impl Session {
             .min()
     }
 
-    /// Like [`Session::next_tick`], without the timers of the connection and of closing.
+    /// Like [`ClientSession::next_tick`], without the timers of the connection and of closing.
     pub fn next_timer(&self) -> Option<Duration> {
         self.due
     }

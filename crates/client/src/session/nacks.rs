@@ -3,9 +3,9 @@
 //! An ack must not overtake either of these, or the message or its results would be lost. So the message is *held* until
 //! the outcome is known: the consumer's acks leave its offset out, and the consumer does not detach.
 
-use super::consumers::{Consumer, Consumers};
+use super::consumers::{ConsumerState, Consumers};
 use super::requests::{PendingRequest, RequestKind};
-use super::{Error, Response, Session, Token};
+use super::{ClientSession, Error, Response, Token};
 use restante_proto::messaging::sharing::Delivered;
 use restante_proto::queue::Nack;
 use restante_proto::request::operation::{Operation, Outcome};
@@ -22,7 +22,7 @@ pub struct Hold {
 
 impl Consumers {
     /// The consumer of a hold, unless either has ended.
-    fn holder(&self, hold: Hold) -> Option<&Consumer> {
+    fn holder(&self, hold: Hold) -> Option<&ConsumerState> {
         self.all.get(hold.consumer).filter(|consumer| consumer.inbox.held.get(&hold.offset.0) == Some(&hold.id))
     }
 
@@ -34,7 +34,7 @@ impl Consumers {
     }
 }
 
-impl Session {
+impl ClientSession {
     /// Holds a message that the application has taken and not acked.
     ///
     /// # Errors

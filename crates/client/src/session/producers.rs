@@ -10,7 +10,9 @@ use slab::Slab;
 use super::implicit::PendingAckAndSend;
 use super::producer::{AckWaiter, Destination, DestinationKind, ProducerState, SEND_OVERHEAD_BYTES, State};
 use super::requests::RequestKind;
-use super::{AbortReason, Error, Output, PublishAck, Response, SendError, Session, TRANSMIT_BYTES, Token, ends_login};
+use super::{
+    AbortReason, ClientSession, Error, Output, PublishAck, Response, SendError, TRANSMIT_BYTES, Token, ends_login,
+};
 use crate::message::Message;
 use restante_proto::messaging::sharing::Recipients;
 use restante_proto::messaging::sharing::SendOptions;
@@ -94,7 +96,7 @@ impl Producers {
     }
 }
 
-impl Session {
+impl ClientSession {
     /// Opens a producer. Completes with [`Response::ProducerOpened`].
     pub fn open_producer(&mut self, now: Duration, name: &Name, token: Token) {
         if let Some(error) = self.unusable() {
@@ -107,7 +109,7 @@ impl Session {
     /// Closes a producer after its queued sends complete. `token` is `None` if the handle was dropped.
     pub fn close_producer(&mut self, now: Duration, key: usize, token: Option<Token>) {
         match self.producers.all.get_mut(key) {
-            // `Session::close` is already closing this producer.
+            // `ClientSession::close` is already closing this producer.
             Some(producer) if producer.state == State::Closing => self.respond(token, Ok(Response::Done)),
             Some(producer) if self.ended.is_none() => {
                 if token.is_some() || producer.closing.is_none() {
@@ -168,7 +170,7 @@ impl Session {
         self.send_plain(now, key, DestinationKind::Client, to, message, token)
     }
 
-    /// Like [`Session::send`], for a client, queue or topic. The message must have no options.
+    /// Like [`ClientSession::send`], for a client, queue or topic. The message must have no options.
     pub fn send_plain(
         &mut self,
         now: impl Into<Duration>,

@@ -7,13 +7,13 @@ use bytes::Bytes;
 
 use super::inbox::unpack_all;
 use super::requests::RequestKind;
-use super::{Response, Session, Token};
+use super::{ClientSession, Response, Token};
 use restante_proto::request::operation::Operation;
 use restante_proto::request::query::{Answer, Query};
 use restante_proto::wire::client::DeliveryRun;
 use restante_proto::{RequestId, limits};
 
-impl Session {
+impl ClientSession {
     /// Applies an operation. Completes with [`Response::Operated`].
     pub fn operate(&mut self, now: Duration, operation: Operation, token: Token) {
         self.request(now, RequestKind::Operate(Box::new(operation)), token);

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use super::producer::State;
-use super::{Output, Session, Token};
+use super::{ClientSession, Output, Token};
 use crate::error::{Error, ReceiptError, SendError};
 use restante_proto::limits::RECEIPT_POLL_INTERVAL;
 use restante_proto::messaging::sharing::DeliveryOutcome;
 use restante_proto::{ProducerId, Sequence};
 
-impl Session {
+impl ClientSession {
     /// Registers a future for the delivery receipt of a newly queued send.
     pub(super) fn track(&mut self, now: Duration, key: usize, sequence: u64, token: Token) {
         let tracking = &mut self.producers.all[key].tracking;

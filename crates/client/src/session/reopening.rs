@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use super::producer::{AckWaiter, ProducerState, State};
 use super::requests::RequestKind;
-use super::{AbortReason, Error, Output, Response, SendError, Session, Token};
+use super::{AbortReason, ClientSession, Error, Output, Response, SendError, Token};
 use crate::error::ReceiptError;
 use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::request::operation::Operation;
 use restante_proto::wire::client::SendFailure;
 use restante_proto::{ErrorCode, ProducerId, RegistrationId, RequestId, Sequence};
 
-impl Session {
+impl ClientSession {
     /// Handles the cluster closing a producer.
     ///
     /// Producer ids are never reused. If the unanswered sends were transmitted only once and the first was rejected,

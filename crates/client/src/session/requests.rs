@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 
-use super::{Error, Hold, RETRY_DELAY, Registration, Response, Session, Token, ends_login, is_transient};
+use super::{ClientSession, Error, Hold, RETRY_DELAY, Registration, Response, Token, ends_login, is_transient};
 use restante_proto::queue::Nack;
 use restante_proto::request::command::Command;
 use restante_proto::request::operation::{MembershipChange, Operation, Outcome};
@@ -289,7 +289,7 @@ fn put_request(control: &mut bytes::BytesMut, request: &Request) {
     frame::put(control, REQUEST_KIND, request, &[]);
 }
 
-impl Session {
+impl ClientSession {
     /// Submits an application request with the configured timeout.
     pub(super) fn request(&mut self, now: Duration, kind: RequestKind, token: Token) {
         if let Some(error) = self.unusable() {
@@ -306,7 +306,7 @@ impl Session {
         self.request_as(request_id, kind, token, deadline);
     }
 
-    /// Like [`Session::request_with`], under a request id that is not outstanding.
+    /// Like [`ClientSession::request_with`], under a request id that is not outstanding.
     pub(super) fn request_as(
         &mut self,
         request_id: RequestId,

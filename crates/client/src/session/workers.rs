@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::consumers::Phase;
 use super::leases::{LeaseId, Leases};
 use super::worker::{WAIT_MAX, WorkerState};
-use super::{Error, Output, Session};
+use super::{ClientSession, Error, Output};
 use crate::message::{Delivery, Interruption, give_up};
 use crate::settings::WorkerOptions;
 use restante_proto::queue::{Nack, Settlement};
@@ -18,7 +18,7 @@ use restante_proto::{ConsumerId, Tag, limits};
 pub struct Work {
     /// The index of its consumer within the worker.
     pub queue: usize,
-    /// Pass this to [`Session::finish_work`] when the handler has ended.
+    /// Pass this to [`ClientSession::finish_work`] when the handler has ended.
     pub slot: usize,
     pub lease: LeaseId,
     pub delivery: Delivery,
@@ -34,7 +34,7 @@ pub enum NextWork {
     Ended(Option<Error>),
 }
 
-impl Session {
+impl ClientSession {
     /// Creates a worker that takes the messages of these queue consumers, and returns its key.
     pub fn add_worker(&mut self, now: Duration, consumers: &[usize], options: &WorkerOptions) -> usize {
         let weight = |key: &usize| options.weights.get(self.consumers.all.get(*key)?.name.as_str()).copied();

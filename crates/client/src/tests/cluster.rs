@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use restante_proto::NamespaceId;
-use restante_proto::messaging::consumer::{Attached, Link};
+use restante_proto::messaging::consumer::{Attached, ConsumerLink};
 use restante_proto::request::command::{self, Command};
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::request::query::Query;
@@ -372,7 +372,7 @@ impl Handler {
                 frame::put(
                     &mut self.out,
                     REPLY_KIND,
-                    &Reply::ConsumerDetached(Link { consumer, epoch: Epoch(0), connection }),
+                    &Reply::ConsumerDetached(ConsumerLink { consumer, epoch: Epoch(0), connection }),
                     &[],
                 );
                 return false;

@@ -10,7 +10,7 @@ use restante_proto::ErrorCode;
 use restante_runtime::BoxFuture;
 
 use super::forwarded::Forwarded;
-use super::link::Link;
+use super::link::ConnectionState;
 
 /// The request extension that describes the connection. Most handlers extract the `Caller` instead.
 #[derive(Clone)]
@@ -21,7 +21,7 @@ pub(crate) struct Context {
     /// Whether the server had too many connections when it accepted this one.
     pub over_limit: bool,
     pub upgrade: UpgradeSlot,
-    pub link: Arc<Link>,
+    pub link: Arc<ConnectionState>,
     pub forwarded: Forwarded,
     /// Whether the request's path started with the base path, which has been removed from its URI.
     pub is_under_base_path: bool,

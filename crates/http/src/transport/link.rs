@@ -12,7 +12,7 @@ use restante_runtime::{TlsInfo, WatchSender};
 const REVOCATION_GRACE: Duration = Duration::from_millis(500);
 
 /// The state that the requests of one connection share. Behind a proxy, each may come from another user.
-pub(crate) struct Link {
+pub(crate) struct ConnectionState {
     /// The remote address, as `host:port`.
     pub remote: String,
     pub tls: Option<TlsInfo>,
@@ -22,7 +22,7 @@ pub(crate) struct Link {
     recipient: WatchSender<Option<Caller>>,
 }
 
-impl Link {
+impl ConnectionState {
     pub fn new(remote: String, tls: Option<TlsInfo>) -> Self {
         let (recipient, _) = runtime::watch(None);
         Self { remote, tls, permit: Mutex::new(None), recipient }

@@ -7,7 +7,7 @@ use restante_proto::request::query::{
 use restante_proto::wire::client::TopicInfo;
 use restante_proto::{ConsumerId, ErrorCode, Name, NamespaceId, Offset};
 
-use crate::{Consumer, Cursor, Destination, Model, Role, Status, Stored};
+use crate::{Cursor, Destination, Model, ModelConsumer, Role, Status, Stored};
 
 impl Model {
     /// The statistics of an inbox, a queue or a retained topic.
@@ -99,7 +99,7 @@ impl Model {
     }
 
     pub(super) fn consumer_info(&self, id: ConsumerId) -> ConsumerInfo {
-        let Consumer { attachment, label, leases, last_tag, progress_at, bound, .. } = &self.consumers[&id];
+        let ModelConsumer { attachment, label, leases, last_tag, progress_at, bound, .. } = &self.consumers[&id];
         // A bound consumer that can take more may hold its messages on purpose.
         let is_idle = leases.is_empty() || (bound.is_some() && self.consumers[&id].credit() > 0);
         ConsumerInfo {

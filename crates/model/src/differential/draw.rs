@@ -15,7 +15,7 @@ use restante_proto::{ConsumerId, Epoch, Name, NamespaceId, Offset, ProducerId, R
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::state::valid_name;
-use crate::{Consumer, Destination, Model, Owner, Producer, Role};
+use crate::{Destination, Model, ModelConsumer, Owner, Producer, Role};
 
 /// Random numbers that depend only on a seed and its shifts.
 pub(super) struct Dice {
@@ -314,7 +314,7 @@ impl Draw<'_> {
     }
 
     /// Usually a consumer that holds leases.
-    pub fn consumer(&self) -> Option<(ConsumerId, &Consumer)> {
+    pub fn consumer(&self) -> Option<(ConsumerId, &ModelConsumer)> {
         let own = || self.model.consumers.iter().filter(|(_, it)| it.owner == Owner::of(self.actor));
         let busy = self.dice.choose(own().filter(|(_, it)| !it.leases.is_empty() && !self.dice.one_in(4)));
         busy.or_else(|| self.dice.choose(own())).map(|(id, it)| (*id, it))

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use restante_proto::{Id, Offset, Time, limits};
 
 use crate::state::later;
-use crate::{Consumer, Destination, Kept, Model, Removal, Status, Stored, Table, Work};
+use crate::{Destination, Kept, Model, ModelConsumer, Removal, Status, Stored, Table, Work};
 
 impl Model {
     /// Sessions expire at the end of an entry instead, and idle producers by a `Tick`.
@@ -47,7 +47,7 @@ impl Model {
 
     fn next_message_timer(&self) -> Option<Time> {
         let mut deadlines = Vec::from_iter(self.scheduled.values().map(|delayed| delayed.due.elapsed(self.now)));
-        let mut despite_pause = Vec::from_iter(self.consumers.values().filter_map(Consumer::next_check));
+        let mut despite_pause = Vec::from_iter(self.consumers.values().filter_map(ModelConsumer::next_check));
         deadlines.extend(self.kept().filter_map(|kept| kept.until));
         for destination in self.destinations.values() {
             deadlines.extend(destination.age_check.into_iter().chain(destination.queue.review_at));

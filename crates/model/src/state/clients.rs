@@ -91,7 +91,7 @@ impl Attachment {
 
 /// A consumer of a queue.
 #[derive(Debug, Clone)]
-pub struct Consumer {
+pub struct ModelConsumer {
     /// Its queue, which may be deleted once it has ended.
     pub queue: Place,
     /// Who added it.
@@ -169,7 +169,7 @@ pub struct Lease {
     pub granted_at: Option<Time>,
 }
 
-impl Consumer {
+impl ModelConsumer {
     /// Whether it has ended.
     pub fn has_ended(&self) -> bool {
         matches!(self.life, Life::Ended(_))
@@ -232,7 +232,7 @@ pub struct WatchedWill {
 
 /// An MQTT session.
 #[derive(Debug, Clone, Default)]
-pub struct Session {
+pub struct ModelSession {
     /// Its user.
     pub owner: Owner,
     /// Whether it was admitted beyond a storage limit.

@@ -73,13 +73,13 @@ pub struct Model {
     /// The open producers.
     pub producers: Table<ProducerId, Producer>,
     /// The consumers of queues, including those that ended recently.
-    pub consumers: Table<ConsumerId, Consumer>,
+    pub consumers: Table<ConsumerId, ModelConsumer>,
     /// The open AMQP connections.
     pub connections: Table<Id, Connection>,
     /// When the last outage ended. No queue counts as unused before that.
     pub unused_from: Time,
     /// The MQTT sessions, by their client.
-    pub sessions: Table<RegistrationId, Session>,
+    pub sessions: Table<RegistrationId, ModelSession>,
     /// The wills that a publish may supersede, by their messages.
     pub wills: Table<Id, WatchedWill>,
     /// The messages that are not due yet, in the order in which they were scheduled.

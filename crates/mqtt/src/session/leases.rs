@@ -3,7 +3,7 @@
 //! An MQTT client cannot extend a lease, and an MQTT 3 client cannot even limit how many messages wait in its socket. So
 //! the server renews the leases for as long as the client may still be working towards them.
 
-use restante_broker::Consumer;
+use restante_broker::AdapterConsumer;
 use restante_proto::messaging::session::Source;
 
 /// The consumer of a shared subscription.
@@ -12,7 +12,7 @@ pub(super) struct Shared {
     pub source: Source,
     /// After the client has unsubscribed, the consumer only waits for the acks of what was sent.
     pub is_subscribed: bool,
-    pub leases: Consumer,
+    pub leases: AdapterConsumer,
 }
 
 impl Shared {

@@ -1,6 +1,6 @@
 //! The rules of MQTT for one connection, from its CONNACK to its end.
 //!
-//! A [`Session`] is pure: it takes packets and broker events, and yields bytes for the client and commands for the
+//! An [`MqttSession`] is pure: it takes packets and broker events, and yields bytes for the client and commands for the
 //! broker. It answers a packet only once the cluster has committed its effect.
 
 mod inbound;
@@ -86,7 +86,7 @@ pub enum Ending {
 
 /// One connection's view of an MQTT session.
 #[derive(Debug)]
-pub struct Session {
+pub struct MqttSession {
     client: Name,
     server: Name,
     producer: ProducerId,
@@ -128,7 +128,7 @@ fn session_lost() -> Failure {
     Failure::new(Code::ServerBusy, "an operator has ended the session, or the cluster has lost this server; reconnect")
 }
 
-impl Session {
+impl MqttSession {
     /// Continues from the `state` that the cluster has returned. `output` must hold the CONNACK.
     pub fn new(terms: Terms, state: &SessionState, mut output: Encoder, now: Instant) -> Self {
         let mut subscriptions = Subscriptions::new(&state.subscriptions, output.protocol == Protocol::V500);

@@ -2,7 +2,7 @@
 
 use mqtt_proto::v5::{self, RetainHandling, SubscribeReasonCode as Subscribed, UnsubscribeReasonCode as Unsubscribed};
 use mqtt_proto::{Pid, QoS, TopicFilter};
-use restante_broker::Consumer;
+use restante_broker::AdapterConsumer;
 use restante_proto::messaging::consumer::{Attach, ConsumerLabel, ConsumerSource, Transport};
 use restante_proto::messaging::session::{Copied, Replay, SessionChange, SessionSubscription, Source, plain_filters};
 use restante_proto::messaging::sharing::WhenFull;
@@ -12,7 +12,7 @@ use restante_proto::wire::frame;
 use restante_proto::{ConsumerId, ErrorCode, RequestId, limits};
 use restante_runtime::Instant;
 
-use super::Session;
+use super::MqttSession;
 use super::leases::Shared;
 use super::subscriptions::Options;
 use crate::failure::{Failure, reason_string};
@@ -23,7 +23,7 @@ const FILTERS_MAX: usize = 1000;
 /// Maximum number of leases of one shared subscription.
 pub(super) const SHARED_PREFETCH_MAX: usize = 64;
 
-/// One filter of a SUBSCRIBE or UNSUBSCRIBE: the packet's key in [`Session::answers`], and the filter's index.
+/// One filter of a SUBSCRIBE or UNSUBSCRIBE: the packet's key in [`MqttSession::answers`], and the filter's index.
 type Slot = (RequestId, usize);
 
 /// A command that awaits its reply.
@@ -67,7 +67,7 @@ fn settings(source: &Source, options: Options, grants: &Grants) -> SessionSubscr
     }
 }
 
-impl Session {
+impl MqttSession {
     /// Queues a change to the session, after the publishes that came before it.
     pub(super) fn change(&mut self, change: SessionChange, slot: Option<Slot>) {
         self.inbound.submit(&mut self.commands);
@@ -276,7 +276,7 @@ impl Session {
         let is_wanted = self.subscriptions.get(&source).is_some()
             && !self.is_unsubscribing(&source)
             && self.consumer_of(&source).is_none();
-        let leases = Consumer::renewing(consumer, lease_ms);
+        let leases = AdapterConsumer::renewing(consumer, lease_ms);
         self.outbound.consumers.insert(consumer, Shared { source, is_subscribed: true, leases });
         if !is_wanted {
             self.close_consumer(consumer);
@@ -309,7 +309,7 @@ impl Session {
         self.commands.push(leases.detach(request_id));
     }
 
-    /// [Abandons](Consumer::abandon) the consumers of a client that has died or hung.
+    /// [Abandons](AdapterConsumer::abandon) the consumers of a client that has died or hung.
     pub(super) fn abandon_consumers(&mut self) {
         let settlements = self.take_settlements();
         self.commands.extend(settlements);

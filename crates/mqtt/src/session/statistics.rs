@@ -12,7 +12,7 @@ use restante_proto::Name;
 use restante_proto::messaging::session::{Source, matches_subscription};
 use restante_runtime::Instant;
 
-use super::Session;
+use super::MqttSession;
 use super::outbound::OUTPUT_BYTES_MAX;
 use super::subscriptions::Match;
 
@@ -48,7 +48,7 @@ impl Statistics {
     }
 }
 
-impl Session {
+impl MqttSession {
     /// Starts to send statistics if a new subscription is for any. With `replays`, it gets every value.
     pub(super) fn start_statistics(&mut self, source: &Source, replays: bool, now: Instant) {
         if matches!(source, Source::Topics(filter) if filter.starts_with(PREFIX)) {

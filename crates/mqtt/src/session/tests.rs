@@ -1,7 +1,7 @@
 //! Tests of the orderings that keep QoS 2 exactly once. `tests/processes/protocols/mqtt` covers the rest over real connections.
 
 use mqtt_proto::{Pid, QoS, QosPid};
-use restante_proto::messaging::consumer::{Attached, Link};
+use restante_proto::messaging::consumer::{Attached, ConsumerLink};
 use restante_proto::messaging::session::SessionSubscription;
 use restante_proto::messaging::sharing::WhenFull;
 use restante_proto::queue::Settlement;
@@ -18,7 +18,7 @@ fn name(text: &str) -> Name {
 }
 
 /// A session that subscribes to everything at QoS 2.
-fn session() -> Session {
+fn session() -> MqttSession {
     let terms = Terms {
         client: name("c"),
         server: name("a"),
@@ -45,10 +45,10 @@ fn session() -> Session {
         superseded: Vec::new(),
         replays: Vec::new(),
     };
-    Session::new(terms, &state, Encoder::new(Protocol::V500, &Default::default()), restante_runtime::now())
+    MqttSession::new(terms, &state, Encoder::new(Protocol::V500, &Default::default()), restante_runtime::now())
 }
 
-impl Session {
+impl MqttSession {
     fn receive(&mut self, packet: impl Into<Packet>) {
         let mut input = packet.into().encode().unwrap().as_ref().into();
         self.on_input(&mut input, usize::MAX, Some(&Grants::unrestricted(NamespaceId::DEFAULT)));
@@ -174,8 +174,8 @@ fn failed_send_is_resent_under_its_sequence_and_a_duplicate_is_not() {
 }
 
 /// Subscribes to a group, and returns the request id of its consumer's attach.
-fn join_group(session: &mut Session) -> RequestId {
-    let request_id = |session: &mut Session| {
+fn join_group(session: &mut MqttSession) -> RequestId {
+    let request_id = |session: &mut MqttSession| {
         let [command] = &std::mem::take(&mut session.commands)[..] else { panic!("expected one command") };
         Command::decode(command).unwrap().0.request_id().unwrap()
     };
@@ -202,7 +202,7 @@ fn session_that_loses_its_server_is_not_told_that_its_queue_was_deleted() {
     let (request_id, link) = (join_group(&mut session), attached.link);
     session.reply(Reply::Attached { request_id, attached });
     session.reply(Reply::ConsumerDetached(link));
-    session.reply(Reply::ConsumerDetached(Link { consumer: Id(1), epoch: Epoch(1), connection: 0 }));
+    session.reply(Reply::ConsumerDetached(ConsumerLink { consumer: Id(1), epoch: Epoch(1), connection: 0 }));
     assert_eq!(session.ending, Some(Ending::Failed(session_lost())));
 }
 
@@ -236,7 +236,7 @@ fn last_settlements(command: &Bytes) -> Vec<(u64, Settlement)> {
 }
 
 /// A session that has left a group, with the packet id of the one message that it still holds.
-fn former_member() -> (Session, Pid) {
+fn former_member() -> (MqttSession, Pid) {
     let mut session = session();
     let request_id = join_group(&mut session);
     session.reply(Reply::Attached { request_id, attached: Attached::queue(Id(9), 0, 1000) });
@@ -298,7 +298,7 @@ fn stored_message_under_sys_is_sent_only_if_it_is_the_state_of_a_bridge() {
 }
 
 /// Advances the session, and returns the request id of its only command.
-fn only_request(session: &mut Session) -> RequestId {
+fn only_request(session: &mut MqttSession) -> RequestId {
     session.advance(restante_runtime::now());
     let [command] = &session.take_commands()[..] else { panic!("expected one command") };
     Command::decode(command).unwrap().0.request_id().unwrap()

@@ -37,7 +37,7 @@ pub struct Attach<'a> {
     pub prefetch: u32,
     /// The source's epoch as known to the client, initially 0.
     pub expected: Epoch,
-    /// The consumer's [`Link::consumer`], once it is known. For a consumer that polls, this and `expected` can stand in
+    /// The consumer's [`ConsumerLink::consumer`], once it is known. For a consumer that polls, this and `expected` can stand in
     /// for the request id.
     pub resumes: Option<Id>,
     /// Increases with every copy that the consumer sends. It stays 0 if no single process orders the copies.
@@ -186,7 +186,7 @@ impl<'a> Transport<'a> {
 
 /// One connection of one consumer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Link {
+pub struct ConsumerLink {
     /// The inbox's registration, the queue consumer's id, or the id of the topic's log.
     pub consumer: Id,
     /// The consumer's epoch.
@@ -195,7 +195,7 @@ pub struct Link {
     pub connection: u32,
 }
 
-impl Link {
+impl ConsumerLink {
     /// Whether the consumer reads a queue. All other consumers have an epoch of at least 1.
     pub fn is_queue(self) -> bool {
         self.epoch == Epoch(0)
@@ -206,7 +206,7 @@ impl Link {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attached {
     /// The consumer and its connection.
-    pub link: Link,
+    pub link: ConsumerLink,
     /// The inbox's ack floor or the cursor's position; 0 for a queue.
     pub acked: Offset,
     /// The current duration of the consumer's leases, in milliseconds; 0 unless it is consuming a queue.
@@ -218,12 +218,12 @@ pub struct Attached {
 impl Attached {
     /// The result for an inbox or a cursor.
     pub fn exclusive(consumer: Id, epoch: Epoch, connection: u32, acked: Offset) -> Self {
-        Self { link: Link { consumer, epoch, connection }, acked, ..Self::default() }
+        Self { link: ConsumerLink { consumer, epoch, connection }, acked, ..Self::default() }
     }
 
     /// The result for a queue.
     pub fn queue(consumer: Id, connection: u32, lease_ms: u64) -> Self {
-        Self { link: Link { consumer, epoch: Epoch(0), connection }, lease_ms, ..Self::default() }
+        Self { link: ConsumerLink { consumer, epoch: Epoch(0), connection }, lease_ms, ..Self::default() }
     }
 
     /// Where the consumer of a cursor continues to read.

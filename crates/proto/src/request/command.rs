@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::operation::Operation;
 use super::run::{SendGroup, deserialize_groups};
 use crate::job::schedule::ScheduleStep;
-use crate::messaging::consumer::{Attach, ConsumerLabel, ConsumerSource, Link};
+use crate::messaging::consumer::{Attach, ConsumerLabel, ConsumerLink, ConsumerSource};
 use crate::messaging::retention::TieredObject;
 use crate::messaging::session::SessionChange;
 use crate::messaging::sharing::{SendOptions, Target};
@@ -75,7 +75,7 @@ pub enum Command<'a> {
     Detach {
         /// Identifies the request.
         request_id: RequestId,
-        /// The [`Link::consumer`].
+        /// The [`ConsumerLink::consumer`].
         consumer: Id,
         /// The consumer's epoch.
         epoch: Epoch,
@@ -98,7 +98,7 @@ pub enum Command<'a> {
     /// still the consumer's connection, so a delayed copy cannot affect a consumer that has resumed.
     ConsumerLost {
         /// The connection.
-        link: Link,
+        link: ConsumerLink,
         /// The server that held it.
         server: &'a str,
         /// Whether the client closed it, which suggests that its process has died and shortens a queue's grace period.

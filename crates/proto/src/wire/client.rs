@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::frame;
 use super::version::{VersionRange, variant_name};
-use crate::messaging::consumer::{Attached, Link};
+use crate::messaging::consumer::{Attached, ConsumerLink};
 use crate::messaging::session::Copied;
 use crate::messaging::sharing::{DeliveryOutcome, DeliveryReceipt};
 use crate::monitoring::cluster::ClusterView;
@@ -342,7 +342,7 @@ pub enum Reply {
     },
     /// This connection no longer serves the consumer, which was lost, has ended, or resumed elsewhere. The client finds
     /// out which by resuming it.
-    ConsumerDetached(Link),
+    ConsumerDetached(ConsumerLink),
     /// Explains the publish acks that will follow for some sends, if those say
     /// [`PermissionDenied`](crate::SendRejection::PermissionDenied). It is not an outcome itself: an earlier copy of a
     /// send may have been accepted.

@@ -1,7 +1,7 @@
 //! Goldens of client requests, replies, send outcomes and error codes.
 
 use restante_proto::limits::usage::{LimitScope, Resource, ShareExceeded};
-use restante_proto::messaging::consumer::{Attached, Link};
+use restante_proto::messaging::consumer::{Attached, ConsumerLink};
 use restante_proto::messaging::retention::Bookmark;
 use restante_proto::messaging::session::{Copied, Copies, SessionState, SessionSubscription, Source};
 use restante_proto::messaging::sharing::{Address, DeliveryOutcome, DeliveryReceipt, Unreached, WhenFull};
@@ -469,7 +469,7 @@ mod replies {
             (".starts-once", Reply::Leased { consumer, lease_ms: 300, deliveries: Vec::new(), starts_once: true }, b""),
             ("", Reply::Settled { request_id, lease_ms: 5000, statuses: vec![(tags, LeaseStatus::Acked)] }, b""),
             ("", Reply::LeasesExpired { consumer, tags, cancelled: true }, b""),
-            ("", Reply::ConsumerDetached(Link { consumer, epoch: Epoch(0), connection: 300 }), b""),
+            ("", Reply::ConsumerDetached(ConsumerLink { consumer, epoch: Epoch(0), connection: 300 }), b""),
         ]
     }
 

@@ -4,7 +4,7 @@ use restante_proto::request::run::{KeyHash, SendGroup};
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use restante_proto::messaging::consumer::{Attach, ConsumerSource, Link, Transport};
+use restante_proto::messaging::consumer::{Attach, ConsumerLink, ConsumerSource, Transport};
 use restante_proto::messaging::retention::Start;
 use restante_proto::messaging::session::{Replay, SessionChange, SessionSubscription, Source, Will};
 use restante_proto::messaging::sharing::{
@@ -112,7 +112,7 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         (
             "",
             Command::ConsumerLost {
-                link: Link { consumer: ID, epoch: Epoch(3), connection: 0 },
+                link: ConsumerLink { consumer: ID, epoch: Epoch(3), connection: 0 },
                 server: "a",
                 closed_by_client: false,
             },

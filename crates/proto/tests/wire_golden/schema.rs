@@ -100,7 +100,9 @@ impl Schema {
 fn short_name(path: &str) -> String {
     let parts =
         path.split_inclusive(['<', '>', ',', '(', ')', ' ']).map(|part| part.rsplit("::").next().unwrap_or(part));
-    String::from_iter(parts).replace("<'_>", "").replace(' ', "")
+    let name = String::from_iter(parts).replace("<'_>", "").replace(' ', "");
+    // The released schemas list this enum by its former name.
+    if name == "SessionLink" { "Link".to_owned() } else { name }
 }
 
 /// Defines the methods for primitive types. All bits of a byte are set, so that flags announce every optional field.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use restante_broker::{BackupReader, Replier, Session};
+use restante_broker::{BackupReader, Replier, RequestSession};
 use restante_proto::wire::client::Reply;
 use restante_proto::{ErrorCode, RequestId};
 use restante_runtime as runtime;
@@ -17,7 +17,7 @@ const REQUEST_QUEUE_CAPACITY: usize = 4;
 
 pub(crate) enum BackupRequest {
     /// Starts a backup, replacing the one in progress.
-    Start(Session),
+    Start(RequestSession),
     /// Reads the next part of the backup that the request `backup` started.
     Read { backup: RequestId, offset: u64 },
 }

@@ -12,7 +12,7 @@ use restante_proto::{ErrorCode, Id, Name, NamespaceId};
 use super::{attach, deletion, releases, schedules, sessions, topics, wills};
 use crate::catalog::accounting::charges::split_subscription_key;
 use crate::catalog::changes::DirtyKey;
-use crate::catalog::mqtt::sessions::Link;
+use crate::catalog::mqtt::sessions::SessionLink;
 use crate::entry::actor::Principal;
 use crate::entry::budget::{Task, Turn};
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
@@ -246,7 +246,7 @@ pub(super) fn delete_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>
 fn close_connection(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
     logs.catalog.unwatch_will(key);
     let client = logs.catalog.destinations.get(key);
-    if logs.catalog.session(key).is_some_and(|session| matches!(session.link, Link::Connected(_)))
+    if logs.catalog.session(key).is_some_and(|session| matches!(session.link, SessionLink::Connected(_)))
         && let Some(server) = client.inbox.connected_server().cloned()
         && let Some(link) = logs.catalog.link_at(client.id, &server)
     {

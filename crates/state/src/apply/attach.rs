@@ -2,7 +2,7 @@
 
 use std::io;
 
-use restante_proto::messaging::consumer::{Attach, Attached, ConsumerSource, Link};
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerLink, ConsumerSource};
 use restante_proto::{Epoch, ErrorCode, Id, Offset};
 
 use super::sessions::{self, NewSession};
@@ -86,7 +86,7 @@ pub(super) fn detach(
 /// Ends `link` if it still serves its consumer on `server`. The consumer may resume.
 pub(super) fn consumer_lost(
     logs: &mut Logs<'_>,
-    link: Link,
+    link: ConsumerLink,
     server: &str,
     closed_by_client: bool,
     emit: EffectSink<'_>,

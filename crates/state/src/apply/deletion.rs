@@ -13,7 +13,7 @@ use super::wills;
 use crate::catalog::accounting::activity::Event;
 use crate::catalog::changes::{Charged, DirtyKey};
 use crate::catalog::destination::{Accounted, Destination, Role};
-use crate::catalog::mqtt::sessions::Session;
+use crate::catalog::mqtt::sessions::StoredSession;
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
@@ -85,7 +85,7 @@ pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink
 pub(super) fn unsubscribe_session(
     logs: &mut Logs<'_>,
     key: u32,
-    session: &mut Session,
+    session: &mut StoredSession,
     source: &Source,
     emit: EffectSink<'_>,
 ) -> io::Result<()> {
@@ -120,7 +120,7 @@ fn drop_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Resu
 pub(super) fn release_session(
     logs: &mut Logs<'_>,
     key: u32,
-    mut session: Box<Session>,
+    mut session: Box<StoredSession>,
     emit: EffectSink<'_>,
 ) -> io::Result<()> {
     logs.catalog.changes.touch(DirtyKey::Session(logs.catalog.destinations.get(key).log_id()));

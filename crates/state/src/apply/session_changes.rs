@@ -17,7 +17,7 @@ use restante_proto::{ConsumerId, ErrorCode, Name, NamespaceId, Offset, ProducerI
 
 use super::{attach, deletion, wills};
 use crate::catalog::messaging::topics::{Feed, Subscribed};
-use crate::catalog::mqtt::sessions::{Link, Session};
+use crate::catalog::mqtt::sessions::{SessionLink, StoredSession};
 use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Response;
@@ -53,7 +53,7 @@ pub(super) fn update_session(
     logs.catalog.measure();
     let mut session = logs.catalog.take_session(key).ok_or(ErrorCode::AttachedElsewhere)?;
     let closing = match (&change, session.link) {
-        (SessionChange::Close { delivered, failed_at, .. }, Link::Connected(epoch)) => {
+        (SessionChange::Close { delivered, failed_at, .. }, SessionLink::Connected(epoch)) => {
             Some((epoch, *delivered, *failed_at))
         }
         _ => None,
@@ -73,7 +73,7 @@ fn change_session(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
     key: u32,
-    session: &mut Session,
+    session: &mut StoredSession,
     change: SessionChange,
     emit: EffectSink<'_>,
 ) -> Result<Copied, RequestError> {
@@ -152,7 +152,7 @@ fn change_session(
 }
 
 /// Stores where a replay continues, for the session's next connection.
-fn record_replay(logs: &Logs<'_>, session: &mut Session, filter: &Name, next: Option<Name>) {
+fn record_replay(logs: &Logs<'_>, session: &mut StoredSession, filter: &Name, next: Option<Name>) {
     match next.filter(|_| logs.catalog.rules().replays_without_charge()) {
         Some(next) => session.replays.insert(filter.clone(), next),
         None => session.replays.remove(filter),
@@ -173,7 +173,7 @@ fn admit_scan(logs: &mut Logs<'_>, namespace: NamespaceId, items: usize, units: 
 }
 
 /// Checks that the entry and the session can take more copies, and forgets the copies that have left the inbox.
-fn check_copying(logs: &mut Logs<'_>, key: u32, session: &mut Session) -> Result<(), RequestError> {
+fn check_copying(logs: &mut Logs<'_>, key: u32, session: &mut StoredSession) -> Result<(), RequestError> {
     if logs.work.lookups >= FANOUT_ENTRY_MAX {
         return Err(ErrorCode::Busy.into());
     }
@@ -196,7 +196,7 @@ fn subscribe_session(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
     key: u32,
-    session: &mut Session,
+    session: &mut StoredSession,
     source: &Source,
     subscription: SessionSubscription,
 ) -> Result<(), RequestError> {
@@ -260,7 +260,7 @@ fn check_partial_filters(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
     key: u32,
-    session: &Session,
+    session: &StoredSession,
     source: &Source,
 ) -> Result<(), ErrorCode> {
     let name = logs.catalog.destinations.get(key).name.as_str();
@@ -297,7 +297,7 @@ fn ensure_group_queue(logs: &mut Logs<'_>, context: CommandContext<'_>, queue: N
 fn record_progress(
     logs: &mut Logs<'_>,
     key: u32,
-    session: &mut Session,
+    session: &mut StoredSession,
     (released, delivered, completed): (&[u16], &[(Offset, u16)], &[u16]),
     emit: EffectSink<'_>,
 ) -> io::Result<()> {

@@ -11,7 +11,7 @@ use restante_proto::{Epoch, ErrorCode, limits};
 use super::{deletion, inboxes, wills};
 use crate::catalog::attachment::{Admission, Attachment};
 use crate::catalog::messaging::topics::Subscribed;
-use crate::catalog::mqtt::sessions::{Link, Session};
+use crate::catalog::mqtt::sessions::{SessionLink, StoredSession};
 use crate::entry::actor::{Principal, secure_hash};
 use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
@@ -47,7 +47,7 @@ pub(super) fn open_session(
     if let Some(key) = existing {
         wills::disconnect_session(logs, key, emit)?;
         let has_expired =
-            logs.catalog.session(key).and_then(Session::due).is_some_and(|until| until <= logs.catalog.time);
+            logs.catalog.session(key).and_then(StoredSession::due).is_some_and(|until| until <= logs.catalog.time);
         if new.is_clean || has_expired {
             end_session(logs, key, emit)?;
         }
@@ -62,7 +62,8 @@ pub(super) fn open_session(
 
     let resumed = logs.catalog.take_session(key);
     let (is_resumed, epoch, acked) = (resumed.is_some(), attached.link.epoch, attached.acked);
-    let mut session = resumed.unwrap_or_else(|| Box::new(Session::new(context.principal(), found.is_none(), epoch)));
+    let mut session =
+        resumed.unwrap_or_else(|| Box::new(StoredSession::new(context.principal(), found.is_none(), epoch)));
     session.is_reserved = is_reserved;
     if let Some(user) = context.acting.as_owner().filter(|user| *user != session.owner) {
         adopt(logs, key, &mut session, user);
@@ -70,7 +71,7 @@ pub(super) fn open_session(
     if let Some(row) = wills::delayed_will(logs, key, &session) {
         logs.cancel(row[0], (row[1], row[1]), ReleaseReason::Cancelled, &mut 1, emit)?;
     }
-    (session.producer, session.link, session.expiry_ms) = (context.id, Link::Connected(epoch), new.expiry_ms);
+    (session.producer, session.link, session.expiry_ms) = (context.id, SessionLink::Connected(epoch), new.expiry_ms);
     session.will = new.will.map(|will| wills::store_will(logs, context, (key, producer), will, new.content));
     session.forget_up_to(acked);
     let state = SessionState {
@@ -137,7 +138,7 @@ fn check_storage(
 }
 
 /// Gives `user` a session that was made while authentication was off, so that its permissions apply from now on.
-fn adopt(logs: &mut Logs<'_>, key: u32, session: &mut Session, user: Principal) {
+fn adopt(logs: &mut Logs<'_>, key: u32, session: &mut StoredSession, user: Principal) {
     let previous = std::mem::replace(&mut session.owner, user);
     for (filter, subscribed) in logs.catalog.config_mut(key).filters.clone() {
         if subscribed.by == previous {
@@ -176,7 +177,7 @@ pub(super) fn expire_sessions(logs: &mut Logs<'_>, emit: EffectSink<'_>) -> io::
         let rows = 1 + logs.catalog.destinations.get(key).inbox.backlog() + session.subscriptions.len() as u64;
         logs.budget.spend(Task::EndSessions, rows);
         match session.link {
-            Link::Restored => {
+            SessionLink::Restored => {
                 logs.catalog.blame_server(key, None);
                 wills::disconnect_session(logs, key, emit)?;
             }

@@ -8,7 +8,7 @@ use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::{ProducerId, Sequence, Time};
 
 use super::fanout::{self, Outgoing};
-use crate::catalog::mqtt::sessions::{Link, Session, StoredWill};
+use crate::catalog::mqtt::sessions::{SessionLink, StoredSession, StoredWill};
 use crate::entry::actor::Principal;
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::index::annotations::labels_of;
@@ -45,7 +45,7 @@ pub(super) fn store_will(
 }
 
 /// The row in the schedule of a will that waits for its delay to end.
-pub(super) fn delayed_will(logs: &Logs<'_>, key: u32, session: &Session) -> Option<[u64; 2]> {
+pub(super) fn delayed_will(logs: &Logs<'_>, key: u32, session: &StoredSession) -> Option<[u64; 2]> {
     let stored = session.will.as_ref().filter(|will| will.due.is_some_and(|due| due > logs.catalog.time))?;
     Some([topic_schedule(logs.catalog.destinations.get(key).namespace, Some(&stored.will.topic)), stored.message.0])
 }
@@ -86,7 +86,7 @@ pub(super) fn schedule_will(
 }
 
 /// Discards the will that a session holds.
-pub(super) fn discard_will(logs: &mut Logs<'_>, session: &mut Session) -> io::Result<()> {
+pub(super) fn discard_will(logs: &mut Logs<'_>, session: &mut StoredSession) -> io::Result<()> {
     let held = session.held_will();
     session.will = None;
     held.into_iter().for_each(|message| logs.catalog.forget_will(message));
@@ -98,7 +98,7 @@ pub(super) fn discard_will(logs: &mut Logs<'_>, session: &mut Session) -> io::Re
 pub(super) fn follow_inbox(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
     let inbox = &logs.catalog.destinations.get(key).inbox;
     match logs.catalog.session(key).map(|session| session.link) {
-        Some(Link::Connected(epoch)) if epoch != inbox.epoch() || !inbox.is_attached() => {
+        Some(SessionLink::Connected(epoch)) if epoch != inbox.epoch() || !inbox.is_attached() => {
             disconnect_session(logs, key, emit)
         }
         _ => Ok(()),
@@ -109,7 +109,7 @@ pub(super) fn follow_inbox(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) 
 pub(super) fn disconnect_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
     logs.catalog.unwatch_will(key);
     let Some(mut session) = logs.catalog.take_session(key) else { return Ok(()) };
-    if !matches!(session.link, Link::Disconnected { .. }) {
+    if !matches!(session.link, SessionLink::Disconnected { .. }) {
         if let Some(producer) = logs.catalog.producers.key(logs.catalog.id_base.apply(session.producer)) {
             logs.close_producer(producer, emit);
         }
@@ -119,7 +119,7 @@ pub(super) fn disconnect_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink
             let delay_ms = stored.will.delay_ms.min(expiry_ms.unwrap_or(u64::MAX));
             schedule_will(logs, key, session.owner, stored, after(delay_ms))?;
         }
-        session.link = Link::Disconnected { until: expiry_ms.map(after) };
+        session.link = SessionLink::Disconnected { until: expiry_ms.map(after) };
     }
     logs.catalog.put_session(key, session);
     Ok(())

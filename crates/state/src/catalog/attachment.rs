@@ -1,6 +1,6 @@
 //! The record of an attached consumer, and the rule by which it changes. See [`restante_proto::messaging::consumer`].
 
-use restante_proto::messaging::consumer::{Attach, Link, Transport};
+use restante_proto::messaging::consumer::{Attach, ConsumerLink, Transport};
 use restante_proto::{Epoch, ErrorCode, Id, Name, RequestId, limits};
 use serde::{Deserialize, Serialize};
 
@@ -71,8 +71,8 @@ impl Attachment {
     }
 
     /// The latest link of the consumer, which has this id and epoch.
-    pub fn link(&self, consumer: Id, epoch: Epoch) -> Link {
-        Link { consumer, epoch, connection: self.connection }
+    pub fn link(&self, consumer: Id, epoch: Epoch) -> ConsumerLink {
+        ConsumerLink { consumer, epoch, connection: self.connection }
     }
 }
 

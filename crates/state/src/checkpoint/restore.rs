@@ -7,7 +7,7 @@ use restante_proto::{FeatureLevel, Id, IdBase, Time, Timestamp};
 use super::values::{GlobalsRecord, InboxRecord, MetaRecord, OwnedProducerRecord, ProducerRecord};
 use crate::catalog::LastRestore;
 use crate::catalog::messaging::cursors::Cursor;
-use crate::catalog::mqtt::sessions::{Link, Session};
+use crate::catalog::mqtt::sessions::{SessionLink, StoredSession};
 use crate::catalog::queuing::consumers::{Life, QueueConsumer};
 use crate::catalog::security::access::{Summary, User};
 use crate::entry::previous::Rules;
@@ -80,9 +80,9 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         }
         Kind::Cursor => records::encode(&Cursor { consumer: None, ..records::decode_all(value)? }),
         Kind::Session => {
-            let mut session = records::decode_all::<Session>(value)?;
-            if let Link::Connected(_) = session.link {
-                session.link = Link::Restored;
+            let mut session = records::decode_all::<StoredSession>(value)?;
+            if let SessionLink::Connected(_) = session.link {
+                session.link = SessionLink::Restored;
             }
             // The client has used these packet ids again since the backup.
             session.received.clear();

@@ -1,6 +1,6 @@
 //! The effects of applying a log entry.
 
-use restante_proto::messaging::consumer::{Attached, Link};
+use restante_proto::messaging::consumer::{Attached, ConsumerLink};
 use restante_proto::messaging::session::Copied;
 use restante_proto::messaging::sharing::DeliveryOutcome;
 use restante_proto::queue::{LeaseStatus, Tags};
@@ -152,7 +152,7 @@ pub enum Effect {
     /// over it. A fenced consumer gets [`Self::Fenced`] instead.
     ConsumerDetached {
         /// The link.
-        link: Link,
+        link: ConsumerLink,
         /// The server that held it.
         server: Name,
     },

@@ -5,7 +5,7 @@ use std::io;
 
 use restante_proto::job::schedule::ScheduleStatus;
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
-use restante_proto::messaging::consumer::Link;
+use restante_proto::messaging::consumer::ConsumerLink;
 use restante_proto::messaging::retention::TieredObject;
 use restante_proto::messaging::sharing::{AckAndSend, Address, Delivered, DeliveryOutcome, InboxSettings};
 use restante_proto::monitoring::cluster::VoterCount;
@@ -328,7 +328,7 @@ impl StateMachine {
     }
 
     /// The links on `server`, among the next `limit` of its clients and of its queue consumers.
-    pub fn consumers_at(&self, server: &str, sweep: &mut Sweep, limit: usize) -> Vec<Link> {
+    pub fn consumers_at(&self, server: &str, sweep: &mut Sweep, limit: usize) -> Vec<ConsumerLink> {
         let clients: Vec<_> = self.catalog.destinations.assigned_to_after(server, sweep.client).take(limit).collect();
         let consumers: Vec<_> = self.catalog.consumers.connected_to(server, sweep.consumer).take(limit).collect();
         let next = |page: &[Id]| page.last().copied().filter(|_| page.len() == limit).unwrap_or_default();

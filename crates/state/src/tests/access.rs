@@ -4,7 +4,7 @@ mod owners;
 mod turns;
 
 use restante_proto::limits::{DESTINATION_COST_BYTES, MESSAGE_OVERHEAD_BYTES, TOKENS_PER_USER_MAX};
-use restante_proto::messaging::consumer::{Attach, Attached, Link};
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerLink};
 use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::messaging::retention::{Retention, Start};
 use restante_proto::messaging::sharing::{SendOptions, Target, WhenFull};
@@ -193,7 +193,8 @@ fn leases_cursors_and_anonymous_keys_belong_to_their_user() {
         label: Default::default(),
         connection: None,
     };
-    let Response::Attached(Attached { link: Link { consumer, .. }, .. }) = fixture.request_as(&alice, receive) else {
+    let Response::Attached(Attached { link: ConsumerLink { consumer, .. }, .. }) = fixture.request_as(&alice, receive)
+    else {
         panic!("no consumer")
     };
     let settlements = vec![(Tag(1).into(), Settlement::Ack)];

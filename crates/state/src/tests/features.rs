@@ -1,6 +1,6 @@
 //! How features combine. `docs/reference/features.md` states these rules.
 
-use restante_proto::messaging::consumer::{Attach, ConsumerSource, Link, Transport};
+use restante_proto::messaging::consumer::{Attach, ConsumerLink, ConsumerSource, Transport};
 use restante_proto::messaging::internal::{internal_request_id, reply_name};
 use restante_proto::messaging::sharing::{DeliveryOutcome, InboxSettings, Overflow, SendOptions, Target, WhenFull};
 use restante_proto::request::operation::{Operation, Outcome};
@@ -281,7 +281,7 @@ fn streaming_consumer_is_online_until_its_stream_or_server_is_gone() {
         .at(Epoch(epoch))
     };
     let lost = |epoch, server| Command::ConsumerLost {
-        link: Link { consumer: registration, epoch: Epoch(epoch), connection: 0 },
+        link: ConsumerLink { consumer: registration, epoch: Epoch(epoch), connection: 0 },
         server,
         closed_by_client: false,
     };

@@ -1,6 +1,6 @@
 use super::*;
 use crate::Principal;
-use restante_proto::messaging::consumer::{Attach, Attached, Link};
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerLink};
 use restante_proto::messaging::sharing::{SendOptions, Target, WhenFull};
 use restante_proto::request::operation::{MembershipChange, Operation, Outcome};
 use restante_proto::request::samples;
@@ -306,11 +306,11 @@ fn server_is_notified_when_it_loses_a_consumer() {
     let (mut fixture, _, b) = two_clients();
     let through = |server| Attach::inbox(1, "b", server, 9).at(Epoch(0));
     let left = |server: &str| Effect::ConsumerDetached {
-        link: Link { consumer: b, epoch: Epoch(1), connection: 0 },
+        link: ConsumerLink { consumer: b, epoch: Epoch(1), connection: 0 },
         server: Name::new(server).expect("a name"),
     };
     let vanished = |server| Command::ConsumerLost {
-        link: Link { consumer: b, epoch: Epoch(1), connection: 0 },
+        link: ConsumerLink { consumer: b, epoch: Epoch(1), connection: 0 },
         server,
         closed_by_client: false,
     };
@@ -355,7 +355,7 @@ fn resuming_marks_no_redeliveries_and_outdates_the_earlier_connection() {
     let (mut fixture, producer, b) = two_clients();
     (1..=3).for_each(|sequence| drop(fixture.send(producer, sequence, "b", b"x")));
     let resume = |connection| Attach { resumes: Some(b), connection, ..Attach::inbox(1, "b", "first", 2) }.at(Epoch(1));
-    let link = Link { consumer: b, epoch: Epoch(1), connection: 0 };
+    let link = ConsumerLink { consumer: b, epoch: Epoch(1), connection: 0 };
     let lost = Command::ConsumerLost { link, server: "first", closed_by_client: true };
     fixture.request(attach(1, "b", 0, 2));
     fixture.run(&[(lost.clone(), b""), (resume(2), b"")]);

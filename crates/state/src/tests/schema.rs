@@ -44,7 +44,7 @@ fn every_change_to_a_released_record_names_its_release() {
             Kind::Role => schema.root::<Vec<Permission>>(name),
             Kind::User => schema.root::<access::User>(name),
             Kind::Token => schema.root::<access::Token>(name),
-            Kind::Session => schema.root::<sessions::Session>(name),
+            Kind::Session => schema.root::<sessions::StoredSession>(name),
             Kind::Will => schema.root::<wills::WatchedWill>(name),
             Kind::WillMark => schema.root::<wills::Mark>(name),
             Kind::LastValue => schema.root::<last_values::StoredValue>(name),

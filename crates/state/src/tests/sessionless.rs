@@ -1,7 +1,7 @@
 //! Sessionless consumers and server assignment.
 
 use super::*;
-use restante_proto::messaging::consumer::{Attach, Attached, ConsumerSource, Link, Transport};
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerLink, ConsumerSource, Transport};
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::request::samples;
 use restante_proto::security::permission::Grants;
@@ -67,7 +67,7 @@ fn sessionless_consumer_is_exclusive() {
     assert_eq!(
         fixture.run(&[(
             Command::ConsumerLost {
-                link: Link { consumer: b, epoch: Epoch(4), connection: 0 },
+                link: ConsumerLink { consumer: b, epoch: Epoch(4), connection: 0 },
                 server: "first",
                 closed_by_client: false
             },
@@ -90,7 +90,7 @@ fn sessionless_ack_requires_the_current_epoch() {
     assert_eq!(fixture.request(ack_sessionless(b, 1, 4)), rejected(ErrorCode::AttachedBySession));
     fixture.run(&[(
         Command::ConsumerLost {
-            link: Link { consumer: b, epoch: Epoch(1), connection: 0 },
+            link: ConsumerLink { consumer: b, epoch: Epoch(1), connection: 0 },
             server: "first",
             closed_by_client: false,
         },
@@ -147,7 +147,7 @@ fn assign_server_is_compare_and_set() {
     assert_eq!(server(&fixture), "first");
     assert_eq!(
         fixture.state.consumers_at("first", &mut Default::default(), 9),
-        [Link { consumer: b, epoch: Epoch(1), connection: 0 }]
+        [ConsumerLink { consumer: b, epoch: Epoch(1), connection: 0 }]
     );
     assert!(fixture.state.consumers_at("two", &mut Default::default(), 9).is_empty());
     fixture.run(&[(Command::ReassignClients { from: "first", to: vec!["two"], until: Time(9) }, b"")]);
@@ -180,7 +180,7 @@ fn reassignment_spreads_clients_and_honours_its_deadline() {
     assert_eq!(fixture.run(&[(alone, b"")]), []);
     assert_eq!(servers(&fixture), ["first"; 4]);
     let left = Effect::ConsumerDetached {
-        link: Link { consumer: ids[1], epoch: Epoch(1), connection: 0 },
+        link: ConsumerLink { consumer: ids[1], epoch: Epoch(1), connection: 0 },
         server: Name::new("first").expect("a name"),
     };
     assert_eq!(fixture.run(&[(moves(100), b"")]), [left], "the consumer on the failed server is lost");
@@ -191,6 +191,9 @@ fn reassignment_spreads_clients_and_honours_its_deadline() {
     assert_eq!(servers(&fixture), moved);
     // The consumer reconnects and is assigned to its new server.
     let again = Attach::inbox(1, "b", "two", 9).at(Epoch(0));
-    assert!(matches!(fixture.request(again), Response::Attached(Attached { link: Link { epoch: Epoch(1), .. }, .. })));
+    assert!(matches!(
+        fixture.request(again),
+        Response::Attached(Attached { link: ConsumerLink { epoch: Epoch(1), .. }, .. })
+    ));
     assert_eq!(servers(&fixture)[1], "two");
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use restante_proto::limits::{CLOSED_GRACE_MS, GRACE_MS_DEFAULT, LEASE_MS_DEFAULT};
-use restante_proto::messaging::consumer::{Attach, ConsumerSource, Link, Transport};
+use restante_proto::messaging::consumer::{Attach, ConsumerLink, ConsumerSource, Transport};
 use restante_proto::messaging::sharing::SendOptions;
 use restante_proto::queue::{Nack, PrefetchChange, QueueSetting, RateLimit, RetrySetting, Settlement};
 use restante_proto::request::command::{Command, MESSAGE_GROUP, encode_content};
@@ -21,7 +21,7 @@ impl Fixture {
     /// Reports that a consumer has started all that it holds, and loses its connection.
     fn lose(&mut self, consumer: ConsumerId, closed_by_client: bool) {
         self.run(Command::Settle { request_id: 0, consumer, started: Tag(99), settlements: vec![], prefetch: None });
-        let link = Link { consumer, epoch: Epoch(0), connection: 1 };
+        let link = ConsumerLink { consumer, epoch: Epoch(0), connection: 1 };
         self.run(Command::ConsumerLost { link, server: "server", closed_by_client });
     }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use restante_proto::limits::RUN_MESSAGES_MAX;
-use restante_proto::messaging::consumer::{Attach, Attached, ConsumerSource, Link, Transport};
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerLink, ConsumerSource, Transport};
 use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::messaging::retention::{Bookmark, Retention, Start};
 use restante_proto::messaging::sharing::{AckAndSend, Address, Delivered, ResultHeader, SendOptions, Target};
@@ -177,7 +177,7 @@ impl Fixture {
 
     pub fn attach(&mut self, command: Command<'_>) -> ConsumerId {
         match self.request(command) {
-            Response::Attached(Attached { link: Link { consumer, .. }, .. }) => consumer,
+            Response::Attached(Attached { link: ConsumerLink { consumer, .. }, .. }) => consumer,
             other => panic!("{other:?}"),
         }
     }

@@ -1,7 +1,7 @@
 //! The rules of queues and retained topics, by example.
 
 use restante_proto::limits::{CLOSED_GRACE_MS, GRACE_MS_DEFAULT, LEASE_MS_DEFAULT};
-use restante_proto::messaging::consumer::{Attach, Attached, Link};
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerLink};
 use restante_proto::messaging::retention::{OpenCursor, Retention, Start};
 use restante_proto::messaging::sharing::{Address, Delivered, SendOptions, Target};
 use restante_proto::queue::LeaseStatus::{Acked, DeadLettered, Expired, Leased, Retrying};
@@ -70,7 +70,7 @@ fn dead_worker_makes_suspects_only_of_what_it_started() {
     let [dead, next] = [2; 2].map(|prefetch| fixture.consume(prefetch));
     fixture.settle(dead, 1..=1, Extend { lease_ms: None });
     fixture.run(Command::ConsumerLost {
-        link: Link { consumer: dead, epoch: Epoch(0), connection: 1 },
+        link: ConsumerLink { consumer: dead, epoch: Epoch(0), connection: 1 },
         server: "server",
         closed_by_client: true,
     });
@@ -97,7 +97,7 @@ fn leases_survive_the_death_of_their_server_for_the_grace_period() {
     assert_eq!(resumed, Response::Attached(Attached::queue(consumer, 2, LEASE_MS_DEFAULT)));
     assert_eq!(fixture.request(consume(request_id, 1, None, 1)), Response::Rejected(ErrorCode::AttachedElsewhere));
     fixture.run(Command::ConsumerLost {
-        link: Link { consumer, epoch: Epoch(0), connection: 1 },
+        link: ConsumerLink { consumer, epoch: Epoch(0), connection: 1 },
         server: "server",
         closed_by_client: true,
     });

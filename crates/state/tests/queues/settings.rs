@@ -2,7 +2,7 @@
 
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 use restante_proto::limits::quota::ClusterQuota;
-use restante_proto::messaging::consumer::Link;
+use restante_proto::messaging::consumer::ConsumerLink;
 use restante_proto::messaging::retention::{Retention, Start};
 use restante_proto::messaging::sharing::{InboxSettings, Overflow, SendOptions, Target};
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Settlement};
@@ -118,7 +118,7 @@ fn fail_in_inbox(it: &mut Fixture, count: u64, delay_ms: Option<u64>) {
 
 fn lose_consumer(it: &mut Fixture, count: u64) {
     send(it, JOBS, count);
-    let link = Link { consumer: it.consume(count as u32), epoch: Epoch(0), connection: 1 };
+    let link = ConsumerLink { consumer: it.consume(count as u32), epoch: Epoch(0), connection: 1 };
     it.run(Command::ConsumerLost { link, server: "server", closed_by_client: false });
 }
 

@@ -16,7 +16,9 @@ use restante_proto::security::access::{AccessChange, TokenKind};
 use restante_proto::{Epoch, Id, Offset, Tag};
 
 use super::failures::{may_be_interrupted, may_change_sockets};
-use super::links::{Link, at_tag, commands_of, highest_received, is_cancelled, is_command_of, settles_in, starts_once};
+use super::links::{
+    LoggedLink, at_tag, commands_of, highest_received, is_cancelled, is_command_of, settles_in, starts_once,
+};
 use crate::checkers::audit::{Audit, Checked, Record, ensure};
 use crate::checkers::log::{Logged, deletes_by_account};
 use crate::checkers::messages::deliveries::topics::skippable_end;
@@ -354,7 +356,7 @@ impl<'b, 'a> Suspect<'b, 'a> {
                 holder.protocol() == Protocol::Library
                     && may_be_interrupted(self.audit, holder, holder.start, self.audit.moment(self.logged.at))
             };
-            let is_automatic = |(holder, _): (&Record<'_>, &Link)| match at_tag(settlements, tag) {
+            let is_automatic = |(holder, _): (&Record<'_>, &LoggedLink)| match at_tag(settlements, tag) {
                 // After a lost connection, the client library learns from an extension which leases still run.
                 Some(Settlement::Extend { lease_ms: None }) => {
                     matches!(holder.source(), Some(Source::Queue { auto_extend: true, .. }))
@@ -448,7 +450,7 @@ impl<'b, 'a> Suspect<'b, 'a> {
     }
 
     /// The highest offset or tag that the application had received when it could last have caused the command.
-    fn taken(self, holder: &Record<'_>, link: &Link) -> u64 {
+    fn taken(self, holder: &Record<'_>, link: &LoggedLink) -> u64 {
         highest_received(holder.received().filter(|(at, _)| at.applied < self.logged.state).map(|(_, it)| it), link)
     }
 

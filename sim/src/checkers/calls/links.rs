@@ -26,7 +26,7 @@ use crate::plan::{Feature, Protocol};
 
 /// A consumer as the cluster knows it.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::checkers) struct Link {
+pub(in crate::checkers) struct LoggedLink {
     /// The inbox's registration, the id of the queue's consumer, or that of the topic's log.
     pub id: Id,
     pub epoch: Epoch,
@@ -37,7 +37,7 @@ pub(in crate::checkers) struct Link {
 }
 
 /// Every consumer in the log, with each call that may have opened it.
-pub(in crate::checkers) fn find(audit: &Audit<'_>) -> Vec<(CallId, Link)> {
+pub(in crate::checkers) fn find(audit: &Audit<'_>) -> Vec<(CallId, LoggedLink)> {
     let consumers = Vec::from_iter(audit.judged().filter(|record| record.source().is_some()));
     let mut revealed = BTreeMap::new();
     for record in &consumers {
@@ -52,7 +52,7 @@ pub(in crate::checkers) fn find(audit: &Audit<'_>) -> Vec<(CallId, Link)> {
         let key @ (id, epoch) = (attached.link.consumer, attached.link.epoch);
         if seen.insert(key) {
             let openers = consumers.iter().filter(|record| revealed.get(&key).is_none_or(|id| *id == record.id));
-            let link = Link { id, epoch, state: logged.state, acked: attached.acked };
+            let link = LoggedLink { id, epoch, state: logged.state, acked: attached.acked };
             links.extend(openers.filter(|record| may_open(audit, record, logged)).map(|record| (record.id, link)));
         }
     }
@@ -364,7 +364,7 @@ pub(super) fn settles_in(audit: &Audit<'_>, record: &Record<'_>, inbox: Option<I
         return false;
     };
     let is_named =
-        |link: &Link| inbox.is_none_or(|id| id == log.unwrap_or(link.id)) && epoch == named.unwrap_or(link.epoch);
+        |link: &LoggedLink| inbox.is_none_or(|id| id == log.unwrap_or(link.id)) && epoch == named.unwrap_or(link.epoch);
     audit.call(consumer).links.iter().any(is_named)
 }
 
@@ -384,7 +384,10 @@ pub(in crate::checkers) fn settles(audit: &Audit<'_>, record: &Record<'_>, acked
 }
 
 /// The highest offset or tag that `record` has received through `link`.
-pub(in crate::checkers) fn highest_received<'a>(received: impl Iterator<Item = &'a Received>, link: &Link) -> u64 {
+pub(in crate::checkers) fn highest_received<'a>(
+    received: impl Iterator<Item = &'a Received>,
+    link: &LoggedLink,
+) -> u64 {
     let numbers = received.filter_map(|received| match *received {
         Received::Message(DeliveryId::Lease(id, tag), _) if id == link.id => Some(tag.0),
         Received::Message(DeliveryId::Offset { offset, .. }, _) => Some(offset.0),

@@ -4,7 +4,7 @@ use restante_model::{Event, Model, Owner, Response};
 use restante_proto::request::operation::{Operation, Outcome};
 
 use super::failures::{self, has_invalid_arguments};
-use super::links::{Link, at_tag, commands_of, is_refused_by_worker, settlement_of};
+use super::links::{LoggedLink, at_tag, commands_of, is_refused_by_worker, settlement_of};
 use super::queries;
 use crate::checkers::audit::{Audit, Checked, Record, ensure};
 use crate::checkers::log::Logged;
@@ -124,7 +124,7 @@ fn is_unapplied(audit: &Audit<'_>, record: &Record<'_>, number: usize) -> bool {
             _ => None,
         }
     }));
-    let is_unapplied = |link: &Link| {
+    let is_unapplied = |link: &LoggedLink| {
         match consumer.source() {
         Some(Source::Inbox { .. }) => state.destinations.get(&link.id).is_some_and(|inbox| {
             let mut pending = inbox.messages.range(..=offset).map(|(pending, _)| pending);
@@ -141,7 +141,7 @@ fn is_unapplied(audit: &Audit<'_>, record: &Record<'_>, number: usize) -> bool {
 }
 
 /// Whether a consumer that `record` may have opened is attached in `state`.
-pub(super) fn is_attached(record: &Record<'_>, link: &Link, state: &Model) -> bool {
+pub(super) fn is_attached(record: &Record<'_>, link: &LoggedLink, state: &Model) -> bool {
     let destination = state.destinations.get(&link.id);
     match record.source() {
         Some(Source::Inbox { .. }) => {

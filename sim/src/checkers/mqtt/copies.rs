@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mqtt_proto::Pid;
 use mqtt_proto::v5::{Packet, Publish, PublishProperties};
-use restante_model::{Ending, Event, Removal, Session, Stored, covers};
+use restante_model::{Ending, Event, ModelSession, Removal, Stored, covers};
 use restante_proto::messaging::session::{SessionChange, SessionSubscription, Source};
 use restante_proto::messaging::sharing::Address;
 use restante_proto::queue::{Nack, Settlement};
@@ -93,7 +93,7 @@ pub(super) fn feeds(topic: &str, source: &Source, subscription: &SessionSubscrip
 }
 
 /// The subscriptions that `session` had when the message at `offset` entered its inbox.
-fn subscriptions_at(session: &Session, offset: Offset) -> BTreeMap<Source, SessionSubscription> {
+fn subscriptions_at(session: &ModelSession, offset: Offset) -> BTreeMap<Source, SessionSubscription> {
     let mut all = BTreeMap::from_iter(session.subscriptions.iter().map(|(source, it)| (source.clone(), *it)));
     for earlier in session.superseded.iter().rev().filter(|it| it.last >= offset) {
         all.remove(&earlier.source);

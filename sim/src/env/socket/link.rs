@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use crate::plan::{FilterAction, Millis, Selector};
 
 /// The faulty links, by the indexes of the sending and the receiving host. Missing links are healthy.
-pub(crate) type Links = BTreeMap<(usize, usize), Link>;
+pub(crate) type Links = BTreeMap<(usize, usize), NetworkLink>;
 
 /// What happens to the packets that one host sends to another.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Link {
+pub(crate) struct NetworkLink {
     /// All packets are dropped.
     pub(crate) is_cut: bool,
     /// All packets wait in a queue.

@@ -25,7 +25,7 @@ use restante_runtime::UNSENT_BYTES_MAX;
 use tokio::io::ReadBuf;
 
 use self::connection::{ACCEPTOR, Connection, End, OPENER, Packet, State};
-pub(crate) use self::link::{Link, Links};
+pub(crate) use self::link::{Links, NetworkLink};
 use self::purpose::Usage;
 use crate::plan::{FilterAction, Millis, Plan, Selector};
 use crate::rng::{SeededRng, seeded_rng};

@@ -30,12 +30,12 @@ impl Pair {
         (0..millis).for_each(|_| self.sockets.advance(self.sockets.now + Duration::from_millis(1)));
     }
 
-    fn fault(&mut self, from: usize, link: Link) {
+    fn fault(&mut self, from: usize, link: NetworkLink) {
         self.sockets.set_links([((from, 1 - from), link)].into());
     }
 
     fn filter(&mut self, action: FilterAction, selector: Selector) {
-        self.fault(A, Link { filters: vec![(action, selector)], ..Link::default() });
+        self.fault(A, NetworkLink { filters: vec![(action, selector)], ..NetworkLink::default() });
     }
 
     fn heal(&mut self) {
@@ -101,8 +101,8 @@ impl Pair {
     }
 }
 
-fn cut() -> Link {
-    Link { is_cut: true, ..Link::default() }
+fn cut() -> NetworkLink {
+    NetworkLink { is_cut: true, ..NetworkLink::default() }
 }
 
 #[test]
@@ -196,7 +196,10 @@ fn loss_delays_data_independently_of_latency() {
         for _ in 0..200 {
             pair.heal();
             let (opener, acceptor) = pair.open(A);
-            pair.fault(A, Link { loss: 0.25, delay: Some((Millis(delay_ms), Millis(delay_ms))), ..Link::default() });
+            pair.fault(
+                A,
+                NetworkLink { loss: 0.25, delay: Some((Millis(delay_ms), Millis(delay_ms))), ..NetworkLink::default() },
+            );
             let _ = pair.write(opener, 5);
             pair.wait(delay_ms);
             if pair.read(acceptor).is_pending() {
@@ -301,7 +304,7 @@ fn one_connection_is_black_holed_or_reset() {
 #[test]
 fn large_write_stalls_a_connection_with_an_mtu_black_hole() {
     let mut pair = Pair::new("");
-    pair.fault(A, Link { mtu: Some(1400), ..Link::default() });
+    pair.fault(A, NetworkLink { mtu: Some(1400), ..NetworkLink::default() });
     let (opener, _) = pair.open(A);
     assert_eq!([1400, 1401, 5].map(|bytes| pair.carries(opener, bytes)), [true, false, false]);
 }

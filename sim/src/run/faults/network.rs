@@ -3,7 +3,7 @@
 use super::super::Runner;
 use super::Edge;
 use crate::env::context::HostIndex;
-use crate::env::socket::{Link, Links};
+use crate::env::socket::{Links, NetworkLink};
 use crate::history::Pace;
 use crate::plan::{Fault, FilterAction, Groups, Interval, NetworkFault, Selector};
 use crate::rng::seeded_rng;
@@ -35,7 +35,7 @@ fn links_of<'a>(fault: &'a NetworkFault, all: &'a [String]) -> Vec<(&'a String, 
     }
 }
 
-fn apply(fault: &NetworkFault, link: &mut Link) {
+fn apply(fault: &NetworkFault, link: &mut NetworkLink) {
     match fault {
         NetworkFault::Partition(_) | NetworkFault::Bridge(_) | NetworkFault::OneWay(..) | NetworkFault::Isolate(_) => {
             link.is_cut = true;

@@ -39,7 +39,7 @@ pub(super) enum Target {
     Nothing,
 }
 
-pub(super) struct Consumer {
+pub(super) struct HttpConsumer {
     api: Arc<Api>,
     protocol: Protocol,
     pub target: Target,
@@ -55,7 +55,7 @@ pub(super) struct Consumer {
     listed: Mutex<Vec<(String, oneshot::Sender<Outcome>)>>,
 }
 
-impl Consumer {
+impl HttpConsumer {
     pub async fn open(api: Arc<Api>, protocol: Protocol, call: CallId, source: Source) -> Result<Self, Failure> {
         let (target, reader, first) = sources::open(&api, protocol, call, source).await?;
         let ((output, received), (reading, stopped)) = (mpsc::unbounded_channel(), oneshot::channel());

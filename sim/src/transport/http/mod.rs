@@ -44,7 +44,7 @@ use restante_proto::{Name, limits};
 use restante_runtime::BoxFuture;
 
 use self::api::{Api, WAIT_MAX};
-use self::consumer::{Consumer, Target};
+use self::consumer::{HttpConsumer, Target};
 pub use self::document::options;
 use self::frames::Frames;
 pub(crate) use self::operations::administer;
@@ -168,7 +168,7 @@ fn closed() -> Failure {
 #[derive(Default)]
 struct Handles {
     producers: BTreeMap<CallId, Producer>,
-    consumers: BTreeMap<CallId, Arc<Consumer>>,
+    consumers: BTreeMap<CallId, Arc<HttpConsumer>>,
 }
 
 struct Client {
@@ -180,13 +180,13 @@ struct Client {
 }
 
 impl Client {
-    fn consumer(&self, id: CallId) -> Result<Arc<Consumer>, Failure> {
+    fn consumer(&self, id: CallId) -> Result<Arc<HttpConsumer>, Failure> {
         self.handles.lock().as_ref().and_then(|handles| handles.consumers.get(&id).cloned()).ok_or_else(closed)
     }
 
     /// The open WebSockets, by the client that they send as.
     fn sockets(&self) -> BTreeMap<Name, Frames> {
-        let socket = |consumer: &Arc<Consumer>| match &consumer.target {
+        let socket = |consumer: &Arc<HttpConsumer>| match &consumer.target {
             Target::Inbox { client, socket: Some(socket), .. } if socket.is_open() => {
                 Some((client.clone(), socket.clone()))
             }
@@ -235,7 +235,7 @@ impl Client {
                 // A consumer that polls a queue makes no request until it receives.
                 let is_polled = matches!(source, Source::Queue { .. }) && protocol != Protocol::WebSocket;
                 let reply = if is_polled { Reply::Unconfirmed } else { Reply::Done };
-                let consumer = Consumer::open(api.clone(), protocol, id, source).await?;
+                let consumer = HttpConsumer::open(api.clone(), protocol, id, source).await?;
                 self.handles.lock().as_mut().map(|handles| handles.consumers.insert(id, consumer.into()));
                 Ok(reply)
             }

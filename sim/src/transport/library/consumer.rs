@@ -39,7 +39,7 @@ enum Handle {
     Closed,
 }
 
-pub(super) struct Consumer {
+pub(super) struct LibraryConsumer {
     handle: Handle,
     source: Source,
     /// Who the results of an ack-and-send are from.
@@ -60,7 +60,7 @@ pub(super) struct Consumer {
     waker: Waker,
 }
 
-impl Consumer {
+impl LibraryConsumer {
     pub async fn open(client: &Client, source: Source, ctx: &ClientContext, mut rng: SeededRng) -> Result<Self, Error> {
         let mut sender = Name::new(ANONYMOUS)?;
         let handle = match source.clone() {

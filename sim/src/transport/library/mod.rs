@@ -21,7 +21,7 @@ use restante_proto::request::operation::Operation;
 use restante_proto::security::auth::Secret;
 use restante_runtime::{self as runtime, BoxFuture};
 
-use self::consumer::Consumer;
+use self::consumer::LibraryConsumer;
 pub(crate) use self::start::client_settings;
 use self::translate::failure;
 use super::turns::{self, Turn, Turns};
@@ -93,7 +93,7 @@ struct Library {
 struct Handles {
     client: Client,
     producers: BTreeMap<CallId, Turns<Producer>>,
-    consumers: BTreeMap<CallId, Consumer>,
+    consumers: BTreeMap<CallId, LibraryConsumer>,
     /// The requesters that have no request, with their senders.
     requesters: Vec<(Name, Requester)>,
 }
@@ -137,7 +137,7 @@ impl Transport for Library {
 
 impl Handles {
     async fn close(self, closing: Closing) -> Outcome {
-        self.consumers.values().for_each(Consumer::wake);
+        self.consumers.values().for_each(LibraryConsumer::wake);
         if closing == Closing::Graceful {
             futures::future::join_all(self.requesters.into_iter().map(|(_, requester)| requester.close())).await;
             self.client.close().await;
@@ -215,7 +215,7 @@ impl Library {
             }
             Action::Consume(source) => {
                 let rng = rand::SeedableRng::from_rng(&mut *self.rng.lock());
-                let consumer = Consumer::open(client, source, &self.ctx, rng).await?;
+                let consumer = LibraryConsumer::open(client, source, &self.ctx, rng).await?;
                 self.with(|handles| handles.consumers.insert(id, consumer));
                 Reply::Done
             }

@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
-use restante_proto::messaging::consumer::{ATTACH_RETRIES_MAX, Attach, Attached, ConsumerSource, Link, Transport};
+use restante_proto::messaging::consumer::{
+    ATTACH_RETRIES_MAX, Attach, Attached, ConsumerLink, ConsumerSource, Transport,
+};
 use restante_proto::messaging::retention::{OpenCursor, Start};
 use restante_proto::messaging::sharing::Delivered;
 use restante_proto::queue::{PrefetchChange, Settlement};
@@ -27,10 +29,10 @@ use crate::transport::{closed, rejected};
 /// The duration of a topic reader's long polls, in milliseconds.
 const READ_WAIT_MS: u32 = 2000;
 
-pub(super) struct Consumer {
+pub(super) struct NativeConsumer {
     source: Source,
     /// Its first link. A reader without a cursor has none.
-    link: Link,
+    link: ConsumerLink,
     received: tokio::sync::Mutex<UnboundedReceiver<Received>>,
     /// The last offset or tag that the application was given.
     delivered: AtomicU64,
@@ -42,7 +44,7 @@ pub(super) struct Consumer {
     task: Mutex<JoinHandle<()>>,
 }
 
-impl Consumer {
+impl NativeConsumer {
     pub async fn receive(self: Arc<Self>) -> Received {
         let received = self.received.lock().await.recv().await.filter(|_| !self.is_stopped.load(Relaxed));
         if let Some(Received::Message(DeliveryId::Offset { offset: Offset(n), .. } | DeliveryId::Lease(_, Tag(n)), _)) =
@@ -75,7 +77,7 @@ struct Attachment {
     request_id: RequestId,
     source: Source,
     /// The latest link, once there is one.
-    link: Option<Link>,
+    link: Option<ConsumerLink>,
     /// Number of copies of the attach command so far.
     copies: u32,
     output: UnboundedSender<Received>,
@@ -219,7 +221,7 @@ impl Native {
         let (link, work): (_, runtime::BoxFuture<'static, _>) = match source.clone() {
             Source::Topic { topic, cursor: None, start } => {
                 let next = attachment.read(&topic, start, 0).await?;
-                (Link::default(), Box::pin(attachment.poll(topic, next)))
+                (ConsumerLink::default(), Box::pin(attachment.poll(topic, next)))
             }
             Source::Topic { topic, .. } => {
                 let (attached, _) = attachment.attach().await?;
@@ -234,7 +236,7 @@ impl Native {
             let Err(failure) = work.await;
             let _ = ending.send(Received::Ended(failure));
         });
-        let consumer = Consumer {
+        let consumer = NativeConsumer {
             source,
             link,
             received: received.into(),
@@ -248,9 +250,9 @@ impl Native {
         Ok(Reply::Done)
     }
 
-    pub(super) async fn detach(&self, consumer: &Consumer) -> Outcome {
+    pub(super) async fn detach(&self, consumer: &NativeConsumer) -> Outcome {
         consumer.stop();
-        let Link { consumer: id, epoch, .. } = consumer.link;
+        let ConsumerLink { consumer: id, epoch, .. } = consumer.link;
         if let Some(cursor) = open_cursor(&consumer.source, epoch) {
             self.operate(Operation::CommitCursor { cursor, up_to: Offset(0), close: true }).await?;
         } else if !matches!(consumer.source, Source::Topic { .. }) {
@@ -261,8 +263,8 @@ impl Native {
         Ok(Reply::Done)
     }
 
-    pub(super) async fn settle(&self, consumer: &Consumer, delivery: DeliveryId, settle: Settle) -> Outcome {
-        let Link { consumer: registration, epoch, .. } = consumer.link;
+    pub(super) async fn settle(&self, consumer: &NativeConsumer, delivery: DeliveryId, settle: Settle) -> Outcome {
+        let ConsumerLink { consumer: registration, epoch, .. } = consumer.link;
         let delivered = match (delivery, consumer.source.clone(), open_cursor(&consumer.source, epoch)) {
             (DeliveryId::Lease(consumer, tag), ..) => Delivered::Lease { consumer, tag },
             (DeliveryId::Offset { offset, .. }, _, Some(cursor)) => Delivered::Cursor { cursor, offset },
@@ -289,9 +291,9 @@ impl Native {
         self.operate(operation).await.map(|_| Reply::Done)
     }
 
-    async fn ack(&self, consumer: &Consumer, offset: Offset, is_cumulative: bool) -> Outcome {
+    async fn ack(&self, consumer: &NativeConsumer, offset: Offset, is_cumulative: bool) -> Outcome {
         let (up_to, ranges) = if is_cumulative { (offset, Vec::new()) } else { (Offset(0), vec![(offset, offset)]) };
-        let (id, Link { consumer: registration, epoch, .. }) = (self.request_id(), consumer.link);
+        let (id, ConsumerLink { consumer: registration, epoch, .. }) = (self.request_id(), consumer.link);
         let mut frames =
             command_frame(&Command::Ack { registration, epoch, up_to, ranges, request_id: Some(id), name: None }, &[]);
         if self.chance(0.5) {
@@ -315,7 +317,12 @@ impl Native {
         }
     }
 
-    async fn settle_lease(&self, through: &Consumer, (consumer, tag): (ConsumerId, Tag), settle: Settle) -> Outcome {
+    async fn settle_lease(
+        &self,
+        through: &NativeConsumer,
+        (consumer, tag): (ConsumerId, Tag),
+        settle: Settle,
+    ) -> Outcome {
         let prefetch = if let Settle::Return { prefetch } = settle { prefetch } else { None };
         let prefetch =
             prefetch.map(|prefetch| PrefetchChange { revision: through.revisions.fetch_add(1, Relaxed) + 1, prefetch });

@@ -29,7 +29,7 @@ use restante_proto::{ErrorCode, FeatureLevel, RequestId};
 use restante_runtime::{self as runtime, BoxFuture};
 
 use self::attempts::{answers, find, unexpected};
-use self::consumer::Consumer;
+use self::consumer::NativeConsumer;
 use self::producer::Producer;
 use self::socket::Socket;
 pub(crate) use self::socket::{Frames, command_frame, request_frame};
@@ -130,7 +130,7 @@ struct Native {
     /// Held by the call that looks for a server.
     dialing: tokio::sync::Mutex<()>,
     producers: Mutex<BTreeMap<CallId, Turns<Producer>>>,
-    consumers: Mutex<BTreeMap<CallId, Arc<Consumer>>>,
+    consumers: Mutex<BTreeMap<CallId, Arc<NativeConsumer>>>,
 }
 
 impl Transport for Native {
@@ -171,7 +171,7 @@ impl Native {
         self.ctx.stages.current() == Stage::Faults && self.chance(probability)
     }
 
-    fn consumer(&self, id: CallId) -> Arc<Consumer> {
+    fn consumer(&self, id: CallId) -> Arc<NativeConsumer> {
         self.consumers.lock()[&id].clone()
     }
 

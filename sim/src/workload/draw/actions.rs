@@ -14,7 +14,7 @@ use crate::plan::Feature::{
     Workers,
 };
 use crate::workload::connection::Connection;
-use crate::workload::consumer::Consumer;
+use crate::workload::consumer::WorkloadConsumer;
 use crate::workload::is_mqtt;
 
 impl Draw<'_> {
@@ -111,7 +111,7 @@ impl Draw<'_> {
     }
 
     /// A recent delivery of `consumer`, which may be settled, or else a lease of another owner.
-    fn stale_delivery(&mut self, connection: &Connection, consumer: &Consumer) -> Option<DeliveryId> {
+    fn stale_delivery(&mut self, connection: &Connection, consumer: &WorkloadConsumer) -> Option<DeliveryId> {
         let own = self.any(consumer.progress.lock().deliveries.iter().rev().take(6).copied())?;
         let others = self.model.consumers.iter().filter(|(_, it)| it.owner != Owner::of(&connection.actor));
         let foreign = self.any(others.flat_map(|(id, it)| it.leases.keys().map(|tag| DeliveryId::Lease(*id, *tag))));

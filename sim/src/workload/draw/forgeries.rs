@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use restante_model::Owner;
 use restante_proto::job::schedule::ScheduleStep;
-use restante_proto::messaging::consumer::{Attach, ConsumerSource, Link, Transport};
+use restante_proto::messaging::consumer::{Attach, ConsumerLink, ConsumerSource, Transport};
 use restante_proto::messaging::session::SessionChange;
 use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::queue::{PrefetchChange, Settlement};
@@ -28,7 +28,7 @@ impl Draw<'_> {
             |it: &&restante_model::Destination| it.inbox.consumer.is_some() && it.inbox.attached_by != intruder;
         let inbox = self.any(model.destinations.values().filter(is_foreign));
         let consumer = self.any(leasing.map(|(id, _)| *id).into_iter().chain(inbox.map(|it| it.id)));
-        let link = consumer.and_then(|id| model.link(id)).map_or(Link::default(), |(_, link, _)| link);
+        let link = consumer.and_then(|id| model.link(id)).map_or(ConsumerLink::default(), |(_, link, _)| link);
         let (to, server, content) = (self.client(), self.server(), encode_content(&Vec::new(), b"forged"));
         let request_id = self.between(1 << 40..=1 << 60).into();
         let command = variant!(self, Command {

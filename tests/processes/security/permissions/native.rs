@@ -10,7 +10,7 @@ use restante_proto::job::schedule::{Schedule, ScheduleStep, Timing};
 use restante_proto::job::search::{JobAction, JobChange, JobFilter, JobSearch};
 use restante_proto::limits::quota::ClusterQuota;
 use restante_proto::limits::usage::{Resource, UsageQuery};
-use restante_proto::messaging::consumer::{Attach, ConsumerLabel, ConsumerSource, Link, Transport};
+use restante_proto::messaging::consumer::{Attach, ConsumerLabel, ConsumerSource, ConsumerLink, Transport};
 use restante_proto::messaging::retention::{OpenCursor, Start};
 use restante_proto::messaging::session::{Replay, SessionChange, SessionSubscription, Source};
 use restante_proto::messaging::sharing::{
@@ -169,7 +169,7 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
     let servers_only = [
         Command::Join { server, address: "a:1", disk: request_id },
         Command::Tick,
-        Command::ConsumerLost { link: Link { consumer: registration, epoch, connection: 0 }, server, closed_by_client: false },
+        Command::ConsumerLost { link: ConsumerLink { consumer: registration, epoch, connection: 0 }, server, closed_by_client: false },
         Operation::Membership(MembershipChange::AddServer { server: server.parse().expect("a name"), address: "a:1".into() }).command(request_id),
         Operation::Membership(MembershipChange::RemoveServer { server: server.parse().expect("a name"), force: false }).command(request_id),
         Operation::AssignServer { name: name.parse().expect("a name"), server: server.parse().expect("a name"), instead_of: None }.command(request_id),

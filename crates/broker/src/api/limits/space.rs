@@ -17,7 +17,7 @@ use restante_proto::routing::{QueueDeclaration, RoutingChange};
 use restante_proto::security::access::{AccessChange, TokenKind};
 use restante_proto::{ProducerId, RegistrationId, limits};
 
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 use crate::metrics::limits::Limit;
 use crate::pool::{Account, Shares};
 use crate::registry::reserve::is_releasing;
@@ -135,7 +135,7 @@ fn is_neutral(operation: &Operation) -> bool {
     )
 }
 
-impl Session {
+impl RequestSession {
     /// The net effect of a command that has about `bytes` bytes with its content. It may lock the state, but not for an
     /// ordinary send or an ack.
     pub(super) fn net_effect(&self, command: &Command<'_>, bytes: usize) -> NetEffect {

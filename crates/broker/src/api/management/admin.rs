@@ -7,14 +7,14 @@ use restante_proto::routing::{RoutingChange, is_reply_queue};
 use restante_proto::{ErrorCode, Name, RequestId};
 
 use crate::api::security::access::Request;
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 use crate::audit_text;
 use crate::backup::export::BackupReader;
 use crate::cluster::admin::{change_membership, transfer_leadership};
 use crate::metrics::limits::Limit;
 use crate::request_error::RequestError;
 
-impl Session {
+impl RequestSession {
     /// Changes the cluster's servers, unless `request_id` has done so already, and waits until the change has taken
     /// effect. It has its own timeouts instead of the session's deadline.
     ///

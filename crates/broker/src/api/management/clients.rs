@@ -10,7 +10,7 @@ use restante_runtime::Probe;
 use restante_state::RegistrationView;
 
 use crate::api::security::access::Request;
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 use crate::cluster::leader::ask_leader;
 use crate::request_error::RequestError;
 
@@ -26,7 +26,7 @@ pub enum ServerSelector {
     Server(Name),
 }
 
-/// The result of [`Session::check_and_move`].
+/// The result of [`RequestSession::check_and_move`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MoveOutcome {
     /// The client was assigned to this server.
@@ -35,7 +35,7 @@ pub enum MoveOutcome {
     ServerUp,
 }
 
-impl Session {
+impl RequestSession {
     /// Registers `name` if necessary, and returns the client and whether it was created. An existing client keeps its
     /// assigned server unless another is given.
     pub async fn ensure_registered(

@@ -6,12 +6,12 @@ use restante_proto::limits::PRESENCE_WAIT_MAX;
 use restante_proto::request::query::PresenceChanges;
 use restante_runtime as runtime;
 
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 
 /// With many sessions, changes are collected for this long before watchers are answered.
 const BATCHING_DELAY: Duration = Duration::from_millis(100);
 
-impl Session {
+impl RequestSession {
     /// Waits up to `wait` for changes after the cursor `since`. Returns no events on timeout or if the server is
     /// unavailable, and asks for a resync if the cursor is too old or from another cluster. It reports only the
     /// clients that the caller may monitor.

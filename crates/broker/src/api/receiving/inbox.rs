@@ -18,7 +18,7 @@ use restante_state::{ConsumerKind, ConsumerView, PendingRun, Response, StateMach
 
 use crate::api::receiving::watch::Watch;
 use crate::api::security::access::Request;
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 use crate::delivery::contents::{count_messages, split_messages, truncate_messages};
 use crate::delivery::expiry::{set_ttls, withhold_expired};
 use crate::delivery::failure::{MessageList, READ_RETRY_DELAY, ReadFailure};
@@ -28,7 +28,7 @@ use crate::registry::outbox::Permit;
 use crate::request_error::RequestError;
 use crate::trace;
 
-/// Parameters of [`Session::peek`].
+/// Parameters of [`RequestSession::peek`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PeekOptions {
     /// Return only messages after this offset.
@@ -71,7 +71,7 @@ pub struct InboxPage {
 /// A page without its messages, the runs to fill it with, and the offset up to which they must be marked as redelivered.
 type UnloadedPage = (InboxPage, Vec<PendingRun>, Offset);
 
-impl Session {
+impl RequestSession {
     /// Reads a page of a client's inbox. The read is linearizable.
     pub async fn peek(&self, name: &Name, options: PeekOptions) -> Result<InboxPage, RequestError> {
         if is_reply_name(name) {

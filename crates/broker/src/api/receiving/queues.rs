@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use restante_proto::messaging::consumer::{Attached, ConsumerLabel, Link};
+use restante_proto::messaging::consumer::{Attached, ConsumerLabel, ConsumerLink};
 use restante_proto::messaging::sharing::Address;
 use restante_proto::queue::{LeaseStatus, Settlement, Tags, check_lease};
 use restante_proto::request::command::Command;
@@ -16,7 +16,7 @@ use restante_runtime::Instant;
 use restante_state::{PendingRun, Response, StateMachine};
 
 use crate::api::security::access::Request;
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 use crate::delivery::contents::{into_contents, split_run};
 use crate::delivery::expiry::set_ttls;
 use crate::delivery::failure::MessageList;
@@ -31,7 +31,7 @@ use crate::trace;
 /// How often a receive that cannot wait asks a queue that seems to have a message.
 const BOUND_RECEIVE_ATTEMPTS_MAX: usize = 3;
 
-/// Parameters of [`Session::receive`].
+/// Parameters of [`RequestSession::receive`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReceiveOptions {
     /// Maximum number of messages, or 0 for the server's limit.
@@ -44,7 +44,7 @@ pub struct ReceiveOptions {
     pub label: ConsumerLabel,
 }
 
-/// Messages that were leased by [`Session::receive`].
+/// Messages that were leased by [`RequestSession::receive`].
 #[derive(Debug)]
 pub struct Received {
     /// The consumer that holds the leases. It ends with the last of them.
@@ -57,7 +57,7 @@ pub struct Received {
     pub permit: Permit,
 }
 
-/// The result of [`Session::settle`].
+/// The result of [`RequestSession::settle`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settled {
     /// The duration of the consumer's leases in milliseconds; 0 if it had ended.
@@ -121,7 +121,7 @@ fn tags_of(run: &PendingRun) -> Tags {
     Tags { first: run.tag, last: Tag(run.tag.0 + run.deliveries.rest.len() as u64) }
 }
 
-impl Session {
+impl RequestSession {
     /// Leases messages that are ready, waiting for one if necessary. Returns `None` if there was none in time. A poll
     /// that finds no message writes nothing to the log, but listings show it as a [`Poller`](restante_proto::request::query::Poller).
     ///
@@ -206,7 +206,8 @@ impl Session {
         let (request_id, max_messages) = (new_request_id(), claim.messages as u32);
         let max_bytes = self.response_limits().1 as u32;
         let command = Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms, label, connection };
-        let Response::Attached(Attached { link: Link { consumer, .. }, lease_ms, .. }) = self.propose(&command).await?
+        let Response::Attached(Attached { link: ConsumerLink { consumer, .. }, lease_ms, .. }) =
+            self.propose(&command).await?
         else {
             return Err(RequestError::Unknown);
         };

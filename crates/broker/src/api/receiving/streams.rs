@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use restante_proto::messaging::consumer::{Attached, Link, Transport};
+use restante_proto::messaging::consumer::{Attached, ConsumerLink, Transport};
 use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{Epoch, Name, RegistrationId};
 
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 use crate::random::new_request_id;
 use crate::registry::SessionRegistry;
 use crate::registry::streams::Streams;
@@ -19,7 +19,7 @@ use crate::request_error::RequestError;
 pub struct OnlineGuard {
     registry: Arc<SessionRegistry>,
     /// `None` if the caller may not consume from that inbox.
-    link: Option<Link>,
+    link: Option<ConsumerLink>,
 }
 
 impl Drop for OnlineGuard {
@@ -30,7 +30,7 @@ impl Drop for OnlineGuard {
     }
 }
 
-impl Session {
+impl RequestSession {
     /// Attaches a consumer that reads over a stream, fencing the current one. A client that was online stays online.
     /// Fails if `registration` is given and has ended.
     pub async fn attach_stream(
@@ -48,7 +48,7 @@ impl Session {
     /// Records that the attached consumer with this registration and epoch reads over a stream. It does nothing
     /// unless this server knows the inbox and the caller may consume from it.
     pub fn open_stream(&self, (consumer, epoch): (RegistrationId, Epoch)) -> OnlineGuard {
-        let link = Link { consumer, epoch, connection: 0 };
+        let link = ConsumerLink { consumer, epoch, connection: 0 };
         let (registry, grants) = (self.node.registry.clone(), self.caller.grants());
         // Holding the state lock ensures that the registry sees every later change of presence.
         let state = self.state();

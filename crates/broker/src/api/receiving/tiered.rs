@@ -11,7 +11,7 @@ use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_state::{PendingRun, StateMachine, TieredPage};
 
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 use crate::object_store::cache::{READ_AHEAD_OBJECTS, select};
 use crate::object_store::ownership::was_unmounted;
 use crate::request_error::RequestError;
@@ -56,7 +56,7 @@ fn to_request_error(error: &ObjectError) -> RequestError {
     }
 }
 
-impl Session {
+impl RequestSession {
     /// Plans a read that starts in the object store, and waits for its object. Returns `None` for any other query, and if
     /// the query should be repeated.
     pub(in crate::api) async fn download(

@@ -5,11 +5,11 @@ use restante_proto::request::operation::Operation;
 use restante_proto::{ErrorCode, Name};
 
 use crate::api::security::access::Request;
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 use crate::monitoring::scan::Scanner;
 use crate::request_error::RequestError;
 
-impl Session {
+impl RequestSession {
     /// Returns the topics and filters that a client subscribes to.
     pub async fn subscriptions(&self, name: &Name) -> Result<(Vec<Name>, Vec<String>), RequestError> {
         self.read_barrier(Request::DescribeClient(name)).await?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use restante_proto::job::schedule::{MissedPolicy, Schedule, ScheduleStatus, Timing};
-use restante_proto::messaging::consumer::{Attach, Link};
+use restante_proto::messaging::consumer::{Attach, ConsumerLink};
 use restante_proto::messaging::retention::{Retention, Start};
 use restante_proto::messaging::sharing::{Address, LastValue, Recipients, Target, WhenFull};
 use restante_proto::queue::{QueueSetting, RetrySetting};
@@ -32,8 +32,8 @@ use crate::metrics::limits::Limit;
 use crate::metrics::sampler::SampleReader;
 use crate::random::new_request_id;
 use crate::{
-    AuthSettings, Caller, Overtake, PasswordCost, PeekOptions, Pipeline, Presented, RequestError, Session, SubmitError,
-    anonymous, hash_token,
+    AuthSettings, Caller, Overtake, PasswordCost, PeekOptions, Pipeline, Presented, RequestError, RequestSession,
+    SubmitError, anonymous, hash_token,
 };
 
 fn new_token() -> Secret {
@@ -48,7 +48,7 @@ fn admin_token() -> Secret {
     Secret::token([1; 32])
 }
 
-fn session(caller: &Caller) -> Session {
+fn session(caller: &Caller) -> RequestSession {
     caller.connect().unwrap()
 }
 
@@ -186,7 +186,7 @@ async fn not_even_an_administrator_can_submit_the_commands_of_servers() {
             rejection: restante_proto::SendRejection::PermissionDenied,
         },
         Command::ConsumerLost {
-            link: Link { consumer: Id(1), epoch: Epoch(0), connection: 1 },
+            link: ConsumerLink { consumer: Id(1), epoch: Epoch(0), connection: 1 },
             server: "server",
             closed_by_client: true,
         },

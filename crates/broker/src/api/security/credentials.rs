@@ -10,14 +10,14 @@ use restante_runtime as runtime;
 use restante_state::TokenUse;
 
 use crate::api::security::access::Request;
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 use crate::audit_text;
 use crate::auth::hash_token;
 use crate::random::new_request_id;
 use crate::registry::author::Author;
 use crate::request_error::RequestError;
 
-impl Session {
+impl RequestSession {
     /// Sets a user's password, or removes it. That ends the logins that used the old one.
     ///
     /// It takes an administrator, or the user itself if it logged in with its password.

@@ -15,7 +15,7 @@ use restante_proto::{ProducerId, ReplicaId, limits};
 use restante_state::WorkBudget;
 
 use crate::api::decision::Ruling;
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 use crate::message::OutgoingMessage;
 
 /// The recipients of a run at each server.
@@ -25,7 +25,7 @@ type LocalRuns = Vec<(RelayRun, Vec<RelayRecipient>)>;
 /// The frames for each other server, and the number of deliveries that they stand for.
 type RemoteRuns = BTreeMap<ReplicaId, (BytesMut, u64)>;
 
-impl Session {
+impl RequestSession {
     /// Makes a run of `messages`, which have the same destination, if the local state and the links allow relaying them.
     pub(in crate::api) fn route_relay(
         &self,

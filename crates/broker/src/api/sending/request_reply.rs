@@ -15,7 +15,7 @@ use restante_runtime::Instant;
 
 use crate::api::receiving::inbox::PeekOptions;
 use crate::api::security::access::Request;
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 use crate::message::OutgoingMessage;
 use crate::random::new_request_id;
 use crate::registry::outbox::Permit;
@@ -26,7 +26,7 @@ const REQUEST_CORRELATION_ID: &str = "1";
 
 /// The temporary inbox for one reply. Dropping it deregisters the inbox, even if the registration's outcome is unknown.
 pub struct ReplyInbox<'a> {
-    session: &'a Session,
+    session: &'a RequestSession,
     name: &'a Name,
 }
 
@@ -58,7 +58,7 @@ pub enum RequestOutcome {
     Interrupted,
 }
 
-impl Session {
+impl RequestSession {
     /// Registers the reply inbox and sends `message`, which must carry [`request_headers`]. The message expires at
     /// `deadline`.
     ///

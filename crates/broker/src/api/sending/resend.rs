@@ -2,11 +2,11 @@
 
 use restante_proto::request::command::Command;
 
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 use crate::registry::commands::EncodedCommand;
 use crate::replication::resends::{LARGE_BYTES, shorten};
 
-impl Session {
+impl RequestSession {
     /// The position of the first of `commands` that [`Self::shorten_resend`] replaces, and its replacement.
     pub(crate) fn first_resend(&self, commands: &[EncodedCommand<'_>]) -> Option<(usize, Command<'static>)> {
         let mut numbered = commands.iter().enumerate();

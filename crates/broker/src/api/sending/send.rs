@@ -18,7 +18,7 @@ use restante_state::{ProducerView, Response};
 
 use crate::api::receiving::watch::Watch;
 use crate::api::security::access::Request;
-use crate::api::session::Session;
+use crate::api::session::RequestSession;
 use crate::message::{OutgoingMessage, leading_run};
 use crate::metrics::limits::Limit;
 use crate::random::new_request_id;
@@ -102,7 +102,7 @@ fn sent_of(result: SendResult) -> Result<Sent, RequestError> {
 /// A delivery receipt: its index among the producer's receipts, the send's sequence number, and the outcome.
 pub type ReceiptEntry = (u64, Sequence, DeliveryOutcome);
 
-impl Session {
+impl RequestSession {
     /// Waits until a producer of this server is open. Nothing has been sent on it, so a timeout has no effect.
     async fn opened(&self, producer: &InternalProducer) -> Result<ProducerId, RequestError> {
         match self.with_deadline(producer.opened.wait()).await {

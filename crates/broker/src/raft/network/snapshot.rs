@@ -13,7 +13,7 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::{PeerNetwork, network, unreachable_peer};
 use crate::raft::failure::StorageFailure;
-use crate::raft::link::{Link, decode_payload, transfer_time};
+use crate::raft::link::{PeerLink, decode_payload, transfer_time};
 use crate::raft::messages::SnapshotBegin;
 use crate::raft::state_machine::SnapshotData;
 use crate::raft::types::{Snapshot, TypeConfig, Vote};
@@ -58,7 +58,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
 }
 
 async fn send_snapshot(
-    link: &mut Link,
+    link: &mut PeerLink,
     vote: Vote,
     snapshot: Snapshot,
     failure: StorageFailure,

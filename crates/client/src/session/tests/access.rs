@@ -9,7 +9,7 @@ use restante_runtime::tls::TlsError;
 
 use super::*;
 use crate::Credentials;
-use crate::session::link::Link;
+use crate::session::link::ServerLink;
 
 const UNKNOWN_TOKEN: ErrorCode = ErrorCode::Unauthenticated(AuthFailure::UnknownToken);
 
@@ -71,7 +71,7 @@ impl Harness {
 #[test]
 fn settings_do_not_print_secrets() {
     let password = ClientSettings { credentials: Some(Credentials::password("ann", "hunter2")), ..settings() };
-    assert!(!format!("{:?} {password:?} {:?}", with_token(), Link::new(&password)).contains("hunter2"));
+    assert!(!format!("{:?} {password:?} {:?}", with_token(), ServerLink::new(&password)).contains("hunter2"));
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Tests of flushing acks.
-use restante_proto::messaging::consumer::Link;
+use restante_proto::messaging::consumer::ConsumerLink;
 
 use super::*;
 
@@ -82,7 +82,7 @@ fn flush_fails_if_the_consumer_was_fenced_while_it_had_no_link() {
     let token = harness.token();
     harness.session.flush(harness.now, consumer, token);
     let [_, Sent::Other { request_id, what: "Barrier" }] = harness.commands()[..] else { panic!("no barrier") };
-    harness.reply(&Reply::ConsumerDetached(Link { consumer: Id(2), epoch: Epoch(1), connection: 2 }));
+    harness.reply(&Reply::ConsumerDetached(ConsumerLink { consumer: Id(2), epoch: Epoch(1), connection: 2 }));
     assert!(matches!(harness.commands()[..], [Sent::Attach { expected: 1, resumes: Some(Id(2)), .. }]));
     let error_code = ErrorCode::EpochMismatch { current: Epoch(2) };
     harness.reply(&Reply::Rejected { request_id: Some(request_id), error_code });

@@ -19,19 +19,19 @@ use super::*;
 use crate::{ClientSettings, Message};
 use restante_proto::limits;
 use restante_proto::messaging::consumer::{Attach, Attached, ConsumerSource};
+use restante_proto::messaging::{retention, sharing};
 use restante_proto::request::command::{self, Command};
 use restante_proto::request::operation::{Operation, Outcome};
-use restante_proto::request::run::SingleSend;
-use restante_proto::wire::client::{REQUEST_KIND, Request};
-use restante_proto::messaging::{retention, sharing};
 use restante_proto::request::query;
+use restante_proto::request::run::SingleSend;
 use restante_proto::security::auth;
+use restante_proto::wire::client::{REQUEST_KIND, Request};
 use restante_proto::wire::{client, frame};
 use restante_proto::*;
 
 /// A session whose server and clock are controlled by the test.
 struct Harness {
-    session: Session,
+    session: ClientSession,
     now: Duration,
     outputs: Vec<Output>,
     next_token: usize,
@@ -127,7 +127,7 @@ fn settings() -> ClientSettings {
 impl Harness {
     fn new(settings: ClientSettings) -> Self {
         Self {
-            session: Session::new(settings, [3; 32]),
+            session: ClientSession::new(settings, [3; 32]),
             now: Duration::ZERO,
             outputs: Vec::new(),
             next_token: 0,

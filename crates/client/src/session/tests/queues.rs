@@ -1,6 +1,6 @@
 //! Tests of queue consumers, ack-and-sends and queries.
 
-use restante_proto::messaging::consumer::{Attached, Link};
+use restante_proto::messaging::consumer::{Attached, ConsumerLink};
 use restante_proto::messaging::sharing::{Address, Delivered};
 use restante_proto::queue::{History, LeaseStatus, Nack, Settlement, Tags};
 use restante_proto::request::operation::Outcome;
@@ -306,9 +306,9 @@ fn failover_resumes_the_consumer_resends_acks_and_skips_duplicates() {
 fn ended_consumer_is_replaced_unless_its_queue_is_gone() {
     let mut harness = working_on(1);
     harness.lease([2]);
-    harness.reply(&Reply::ConsumerDetached(Link { consumer: CONSUMER, epoch: Epoch(0), connection: 0 }));
+    harness.reply(&Reply::ConsumerDetached(ConsumerLink { consumer: CONSUMER, epoch: Epoch(0), connection: 0 }));
     assert_eq!(harness.commands(), [], "that was an older connection");
-    harness.reply(&Reply::ConsumerDetached(Link { consumer: CONSUMER, epoch: Epoch(0), connection: 1 }));
+    harness.reply(&Reply::ConsumerDetached(ConsumerLink { consumer: CONSUMER, epoch: Epoch(0), connection: 1 }));
     let [Sent::Consume { request_id: old, resumes: Some(_), .. }] = harness.commands()[..] else { panic!("no resume") };
     harness.reject(old, ErrorCode::ConsumerEnded);
     let [Sent::Consume { request_id, connection, resumes: None }] = harness.commands()[..] else {
@@ -323,7 +323,7 @@ fn ended_consumer_is_replaced_unless_its_queue_is_gone() {
     harness.answer(sent, LeaseStatus::Expired);
     assert_eq!(harness.errors(), [Some(Error::LeaseEnded(LeaseStatus::Expired))]);
 
-    harness.reply(&Reply::ConsumerDetached(Link { consumer: Id(10), epoch: Epoch(0), connection }));
+    harness.reply(&Reply::ConsumerDetached(ConsumerLink { consumer: Id(10), epoch: Epoch(0), connection }));
     for error_code in [ErrorCode::ConsumerEnded, ErrorCode::NoSuchQueue] {
         let [Sent::Consume { request_id, .. }] = harness.commands()[..] else { panic!("no Consume") };
         harness.reject(request_id, error_code);

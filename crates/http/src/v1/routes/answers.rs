@@ -1,6 +1,6 @@
 //! Typed access to the answers of queries and the outcomes of operations.
 
-use restante_broker::{Caller, Session};
+use restante_broker::{Caller, RequestSession};
 use restante_proto::request::operation::{Operation, Outcome};
 
 use crate::v1::model::Removed;
@@ -32,7 +32,7 @@ macro_rules! ask_with_permit {
 pub(super) use ask_with_permit;
 
 /// Applies an operation that removes messages in one step.
-pub(super) async fn remove(session: &Session, operation: Operation) -> Result<Removed, Problem> {
+pub(super) async fn remove(session: &RequestSession, operation: Operation) -> Result<Removed, Problem> {
     match session.operate(operation).await? {
         Outcome::Removed { messages, .. } => Ok(Removed { removed: messages }),
         _ => Err(Problem::unexpected_answer()),

@@ -2,7 +2,7 @@
 
 use axum::Extension;
 use axum::http::StatusCode;
-use restante_broker::{Caller, Session};
+use restante_broker::{Caller, RequestSession};
 use restante_proto::messaging::retention::{OpenCursor, Start};
 use restante_proto::messaging::sharing::Delivered;
 use restante_proto::queue::LeaseStatus;
@@ -70,7 +70,7 @@ pub(super) async fn get(
     Ok(Reply::json(StatusCode::OK, &Cursor::from(describe(&caller.connect()?, topic, name).await?)))
 }
 
-async fn describe(session: &Session, topic: Name, name: Name) -> Result<CursorInfo, Problem> {
+async fn describe(session: &RequestSession, topic: Name, name: Name) -> Result<CursorInfo, Problem> {
     ask!(session, Cursor, query::Query::Cursor { topic, name })
 }
 

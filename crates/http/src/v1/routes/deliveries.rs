@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::http::StatusCode;
 use bytes::BytesMut;
-use restante_broker::{Caller, OutgoingMessage, PeekOptions, Placement, RequestError, Sent, Session};
+use restante_broker::{Caller, OutgoingMessage, PeekOptions, Placement, RequestError, RequestSession, Sent};
 use restante_proto::messaging::sharing::{AckAndSend, Address, Delivered, Recipients, ResultHeader, SendOptions};
 use restante_proto::queue::LeaseStatus;
 use restante_proto::request::operation::{Operation, Outcome};
@@ -114,7 +114,7 @@ pub(super) async fn submit_nack(
 /// Checks that a registration is the client's, and that the epoch is not that of a native session. The state machine
 /// checks neither, because sessions use the same commands.
 async fn check_consumer(
-    session: &Session,
+    session: &RequestSession,
     name: &Name,
     (registration, epoch): (RegistrationId, Epoch),
 ) -> Result<(), Problem> {
@@ -128,7 +128,7 @@ async fn check_consumer(
 
 /// Acks a delivery and sends `results` atomically. It succeeds without sending if the delivery was acked before.
 pub(super) async fn ack_and_send(
-    session: &Session,
+    session: &RequestSession,
     from: &Name,
     delivered: Delivered,
     results: &[SendRequest],
@@ -188,7 +188,7 @@ fn addresses(to: Recipients) -> BTreeSet<Address> {
     }
 }
 
-async fn submit(session: &Session, from: &Name, message: &OutgoingMessage) -> Result<Settled, Problem> {
+async fn submit(session: &RequestSession, from: &Name, message: &OutgoingMessage) -> Result<Settled, Problem> {
     let acked = Settled::from(LeaseStatus::Acked);
     match (session.send_pooled(from, message).await, &message.to) {
         (Ok(Sent { placement: Placement::In { inboxes, full }, message, duplicate: false }), _) => Ok(Settled {

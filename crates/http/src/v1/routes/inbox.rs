@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::http::header::{CONTENT_SECURITY_POLICY, HeaderName};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use restante_broker::Caller;
-use restante_broker::{PeekOptions, Session};
+use restante_broker::{PeekOptions, RequestSession};
 use restante_proto::limits;
 use restante_proto::messaging::sharing::Address;
 use restante_proto::request::command::decode_content;
@@ -226,7 +226,7 @@ pub(super) async fn purge(
 }
 
 /// Validates and submits an ack. Returns the new ack floor.
-pub(super) async fn submit_ack(session: &Session, name: &Name, body: &AckRequest) -> Result<Offset, Problem> {
+pub(super) async fn submit_ack(session: &RequestSession, name: &Name, body: &AckRequest) -> Result<Offset, Problem> {
     if body.ranges.len() > limits::ACK_RANGES_MAX {
         return Err(Problem::invalid_field("ranges", format!("may have at most {} entries", limits::ACK_RANGES_MAX)));
     }

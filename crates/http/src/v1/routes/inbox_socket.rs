@@ -7,7 +7,7 @@ use futures::{SinkExt as _, StreamExt as _};
 use hyper_tungstenite::HyperWebsocket;
 use hyper_tungstenite::tungstenite::Error;
 use hyper_tungstenite::tungstenite::protocol::Message as Frame;
-use restante_broker::{Caller, InboxPage, OnlineGuard, PeekOptions, PushPermit, Session};
+use restante_broker::{Caller, InboxPage, OnlineGuard, PeekOptions, PushPermit, RequestSession};
 use restante_proto::limits;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId};
 use restante_runtime as runtime;
@@ -121,7 +121,7 @@ async fn prepare(caller: &Caller, name: &Name, query: &Query) -> Result<Socket, 
 /// Detaches a consumer whose WebSocket was never established, because the client left or the first peek failed. The
 /// inbox would otherwise keep a consumer that does not exist.
 struct DetachGuard<'a> {
-    session: &'a Session,
+    session: &'a RequestSession,
     consumer: Option<(RegistrationId, Epoch, Offset)>,
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::Extension;
 use axum::http::StatusCode;
 use futures::future::join_all;
-use restante_broker::{Caller, ReceiveOptions, RequestError, Session};
+use restante_broker::{Caller, ReceiveOptions, RequestError, RequestSession};
 use restante_proto::messaging::sharing::Delivered;
 use restante_proto::queue::{LeaseStatus, Settlement, Tags};
 use restante_proto::{ConsumerId, ErrorCode, Tag, limits};
@@ -173,7 +173,7 @@ pub(super) async fn progress(
     settle(&caller.connect()?, lease, body.settlement()?).await
 }
 
-async fn settle(session: &Session, lease: Lease, settlement: Settlement) -> Result<Reply, Problem> {
+async fn settle(session: &RequestSession, lease: Lease, settlement: Settlement) -> Result<Reply, Problem> {
     let settled = session.settle(lease.consumer, vec![(lease.tag.into(), settlement.clone())]).await?;
     let &(_, status) = settled.statuses.first().ok_or_else(Problem::unexpected_answer)?;
     match status {
@@ -231,7 +231,7 @@ type Acks = Vec<(Tags, Settlement)>;
 
 /// Applies one command. Results for which the disk has no room get the status of those for which the quota has none.
 async fn settle_all(
-    session: &Session,
+    session: &RequestSession,
     consumer: ConsumerId,
     acks: &Acks,
 ) -> Result<Vec<(Tags, LeaseStatus)>, RequestError> {

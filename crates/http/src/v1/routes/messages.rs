@@ -3,7 +3,7 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use restante_broker::{Caller, Outcomes, OutgoingMessage, RequestError, Sent, Session};
+use restante_broker::{Caller, Outcomes, OutgoingMessage, RequestError, RequestSession, Sent};
 use restante_proto::messaging::idempotency::key_hash;
 use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::messaging::sharing::Recipients;
@@ -360,7 +360,7 @@ impl<'a> Posted<'a> {
 
 /// Sends through a producer that the server manages for the caller.
 pub(super) async fn send_one(
-    session: &Session,
+    session: &RequestSession,
     from: &Name,
     key: Option<&str>,
     mut outgoing: OutgoingMessage,

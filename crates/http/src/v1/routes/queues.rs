@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::http::StatusCode;
-use restante_broker::{Caller, Session};
+use restante_broker::{Caller, RequestSession};
 use restante_proto::messaging::sharing::Address;
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::request::query::{self, Answer, QueueInfo};
@@ -84,7 +84,7 @@ pub(super) async fn get(Extension(caller): Extension<Caller>, QueuePath(queue): 
     Ok(Reply::json(StatusCode::OK, &describe(&caller.connect()?, queue).await?))
 }
 
-async fn describe(session: &Session, queue: Name) -> Result<QueueInfo, Problem> {
+async fn describe(session: &RequestSession, queue: Name) -> Result<QueueInfo, Problem> {
     ask!(session, Queue, query::Query::Queue(queue)).map(|info| *info)
 }
 

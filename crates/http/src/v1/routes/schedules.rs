@@ -3,7 +3,7 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use restante_broker::{Caller, Session};
+use restante_broker::{Caller, RequestSession};
 use restante_proto::Name;
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::request::query;
@@ -80,7 +80,7 @@ pub(super) async fn get(
     Ok(Reply::json(StatusCode::OK, &describe(&caller.connect()?, name).await?))
 }
 
-async fn describe(session: &Session, name: Name) -> Result<Schedule, Problem> {
+async fn describe(session: &RequestSession, name: Name) -> Result<Schedule, Problem> {
     ask!(session, Schedule, query::Query::Schedule(name)).map(|info| Schedule::from(*info))
 }
 

@@ -16,7 +16,7 @@ impl Model {
             .any(|it| (it.bound.is_none() && !it.leases.is_empty()) || matches!(it.life, Life::Lost { .. }))
     }
 
-    /// The [subscribed](crate::Consumer::is_subscribed) consumers of a queue, oldest first.
+    /// The [subscribed](crate::ModelConsumer::is_subscribed) consumers of a queue, oldest first.
     pub fn subscribed(&self, queue: Id) -> Vec<ConsumerId> {
         self.consumers.keys_where(|it| it.queue.id == queue && it.is_subscribed())
     }

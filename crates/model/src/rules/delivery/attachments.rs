@@ -1,7 +1,7 @@
 //! The rule by which every consumer attaches and resumes. See [`restante_proto::messaging::consumer`].
 
 use bytes::Bytes;
-use restante_proto::messaging::consumer::{Attach, Attached, ConsumerSource, Link, Transport};
+use restante_proto::messaging::consumer::{Attach, Attached, ConsumerLink, ConsumerSource, Transport};
 use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, RequestId, Tag, limits};
 
 use crate::rules::delivery::leases::ConsumerOptions;
@@ -93,12 +93,12 @@ impl Model {
 
     /// The source, the latest link and the attachment of a queue's consumer, or of the consumer of the inbox
     /// `consumer`.
-    pub fn link(&self, consumer: Id) -> Option<(Place, Link, &Attachment)> {
+    pub fn link(&self, consumer: Id) -> Option<(Place, ConsumerLink, &Attachment)> {
         let (place, epoch, attachment) = match self.destinations.get(&consumer) {
             Some(client) => (client.place(), client.inbox.epoch, client.inbox.consumer.as_ref()?),
             None => self.consumers.get(&consumer).map(|it| (it.queue.clone(), Epoch(0), &it.attachment))?,
         };
-        Some((place, Link { consumer, epoch, connection: attachment.connection }, attachment))
+        Some((place, ConsumerLink { consumer, epoch, connection: attachment.connection }, attachment))
     }
 
     fn attachment_mut(&mut self, id: Id) -> &mut Attachment {
@@ -131,7 +131,7 @@ impl Model {
     }
 
     /// Ignores the report unless it names the consumer's current connection.
-    pub(in crate::rules) fn lose_link(&mut self, lost: Link, server: &str, closed_by_client: bool) {
+    pub(in crate::rules) fn lose_link(&mut self, lost: ConsumerLink, server: &str, closed_by_client: bool) {
         let id = lost.consumer;
         match self.link(id).filter(|(_, link, it)| *link == lost && it.server.as_deref() == Some(server)) {
             Some(_) if lost.is_queue() => self.lose_consumer(id, closed_by_client),

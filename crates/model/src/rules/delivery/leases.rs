@@ -8,8 +8,8 @@ use crate::rules::destinations::queues::valid_lease;
 use crate::rules::timers::due_in_order;
 use crate::state::{ensure, later};
 use crate::{
-    Applied, Attachment, Bound, Consumer, Ending, Event, Lease, Life, Model, Owner, Removal, Response, Status, Table,
-    Work,
+    Applied, Attachment, Bound, Ending, Event, Lease, Life, Model, ModelConsumer, Owner, Removal, Response, Status,
+    Table, Work,
 };
 
 /// How long an ended consumer is remembered at least, in milliseconds.
@@ -32,7 +32,7 @@ pub(crate) struct ConsumerOptions {
     pub bound: Option<Bound>,
 }
 
-impl Consumer {
+impl ModelConsumer {
     fn change_prefetch(&mut self, PrefetchChange { revision, prefetch }: PrefetchChange) {
         if revision > self.prefetch_revision {
             (self.prefetch_revision, self.attachment.prefetch) = (revision, prefetch.min(limits::PREFETCH_MAX));
@@ -89,7 +89,7 @@ impl Consumer {
 
 impl Model {
     /// A queue's consumer. To anyone but its owner, it does not exist.
-    pub fn own_consumer(&self, owner: &Owner, id: ConsumerId) -> Option<&Consumer> {
+    pub fn own_consumer(&self, owner: &Owner, id: ConsumerId) -> Option<&ModelConsumer> {
         self.consumers.get(&id).filter(|consumer| consumer.owner == *owner)
     }
 
@@ -156,7 +156,7 @@ impl Model {
     ) -> Result<ConsumerId, ErrorCode> {
         let queue = self.usable_queue(call.namespace(), queue)?.id;
         self.admit_consumer(queue, attachment.is_pushed, bound)?;
-        let consumer = Consumer {
+        let consumer = ModelConsumer {
             queue: self.place(queue),
             owner: call.owner(),
             highest_prefetch: attachment.prefetch,
@@ -263,7 +263,7 @@ impl Model {
         prefetch.into_iter().for_each(|change| self.consumers[&id].change_prefetch(change));
         let (lease_ms, mut statuses) = (self.lease_ms(id), Vec::new());
         for (tags, mut settlement) in settlements.iter().cloned() {
-            let Consumer { queue, leases, .. } = self.consumers[&id].clone();
+            let ModelConsumer { queue, leases, .. } = self.consumers[&id].clone();
             match (&mut settlement, leases.get(&tags.first)) {
                 (Settlement::Complete(result), Some(lease))
                     if !lease.is_cancelled && !self.admits_result(queue.id, lease.offset, result) =>
@@ -441,7 +441,7 @@ impl Model {
 
     pub(in crate::rules) fn expire_leases(&mut self) {
         let now = self.now.elapsed;
-        for id in due_in_order(&self.consumers, now, Consumer::next_check) {
+        for id in due_in_order(&self.consumers, now, ModelConsumer::next_check) {
             if !self.fires(Work::Leases, self.consumers[&id].next_check(), id) {
                 break;
             }
@@ -522,7 +522,9 @@ impl Model {
         } else if consumer.has_ended()
             && let Some(cutoff) = self.now.elapsed.0.checked_sub(REMEMBERED_MS)
         {
-            for old in due_in_order(&self.consumers, Time(cutoff), Consumer::ended_at).iter().take(FORGOTTEN_AT_ONCE) {
+            for old in
+                due_in_order(&self.consumers, Time(cutoff), ModelConsumer::ended_at).iter().take(FORGOTTEN_AT_ONCE)
+            {
                 self.consumers.take(old);
             }
         }

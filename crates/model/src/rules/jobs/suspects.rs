@@ -7,18 +7,18 @@
 use restante_proto::{ConsumerId, Id, Time, limits};
 
 use crate::state::later;
-use crate::{Consumer, Destination, Model};
+use crate::{Destination, Model, ModelConsumer};
 
 impl Model {
     /// The connected consumers of a queue.
-    pub(super) fn connected(&self, queue: Id) -> impl Iterator<Item = (&ConsumerId, &Consumer)> {
+    pub(super) fn connected(&self, queue: Id) -> impl Iterator<Item = (&ConsumerId, &ModelConsumer)> {
         self.consumers.iter().filter(move |(_, it)| it.queue.id == queue && it.attachment.server.is_some())
     }
 
     /// Whether another consumer in the process of this one holds suspects.
-    fn isolates_elsewhere(&self, consumer: &Consumer) -> bool {
+    fn isolates_elsewhere(&self, consumer: &ModelConsumer) -> bool {
         let process =
-            |it: &Consumer| it.shares_process.then_some((it.owner.clone(), it.label.host.clone()?, it.label.pid?));
+            |it: &ModelConsumer| it.shares_process.then_some((it.owner.clone(), it.label.host.clone()?, it.label.pid?));
         let mut isolating = self.consumers.values().filter(|it| it.is_isolating && it.attachment.server.is_some());
         !self.follows_previous_release()
             && !consumer.is_isolating

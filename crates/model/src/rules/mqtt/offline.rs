@@ -4,9 +4,9 @@ use restante_proto::limits::usage::share;
 use restante_proto::messaging::session::Source;
 use restante_proto::messaging::sharing::WhenFull;
 
-use crate::{Destination, Message, Model, Role, Session, Subscribed};
+use crate::{Destination, Message, Model, ModelSession, Role, Subscribed};
 
-impl Session {
+impl ModelSession {
     /// A restored session has no connection, although it has not been disconnected yet.
     pub(crate) fn is_offline(&self) -> bool {
         !self.is_connected || self.due.is_some()
@@ -16,13 +16,14 @@ impl Session {
 impl Model {
     pub(in crate::rules) fn is_offline(&self, of: &Destination) -> bool {
         if of.role != Role::Queue {
-            return self.sessions.get(&of.id).is_some_and(Session::is_offline);
+            return self.sessions.get(&of.id).is_some_and(ModelSession::is_offline);
         }
         let is_group =
             |it: &Source| matches!((it, it.queue()), (Source::Group { .. }, Ok(Some(queue))) if queue == of.name);
-        let is_member = |it: &&Session| it.owner.namespace == of.namespace && it.subscriptions.keys().any(is_group);
+        let is_member =
+            |it: &&ModelSession| it.owner.namespace == of.namespace && it.subscriptions.keys().any(is_group);
         let mut members = self.sessions.values().filter(is_member).peekable();
-        members.peek().is_some() && members.all(Session::is_offline)
+        members.peek().is_some() && members.all(ModelSession::is_offline)
     }
 
     /// Whether the quotas of offline sessions apply to a session's subscription, and its policy. `None` if it does not want

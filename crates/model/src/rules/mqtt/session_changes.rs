@@ -10,9 +10,9 @@ use restante_proto::{ConsumerId, ErrorCode, Id, Name, NamespaceId, Offset, Produ
 
 use crate::filters::with_parent;
 use crate::state::{ensure, malformed, valid_name};
-use crate::{Applied, Arrival, Binding, Destination, Model, Session, Stored, Subscribed};
+use crate::{Applied, Arrival, Binding, Destination, Model, ModelSession, Stored, Subscribed};
 
-impl Session {
+impl ModelSession {
     /// The subscriptions that feed the inbox through `filter`.
     fn feeding(&self, filter: &str) -> Vec<SessionSubscription> {
         let feeds = |(source, it): &(&Source, &SessionSubscription)| matches!(source, Source::Topics(own) if with_parent(own, it.includes_parent).contains(&filter));

@@ -12,7 +12,7 @@ use restante_proto::{Epoch, ErrorCode, Name, RegistrationId, limits};
 use crate::rules::timers::due_in_order;
 use crate::state::{Binding, Owner, ensure, later, malformed};
 use crate::{
-    Applied, Attachment, Deadline, Delayed, Event, Message, Model, Removal, Session, SessionEvent, Stored, Work,
+    Applied, Attachment, Deadline, Delayed, Event, Message, Model, ModelSession, Removal, SessionEvent, Stored, Work,
 };
 
 impl Model {
@@ -94,12 +94,12 @@ impl Model {
             self.watch_will(call, &message);
             (will, Arc::new(message))
         });
-        let earlier = self.sessions.take(&id).unwrap_or(Session {
+        let earlier = self.sessions.take(&id).unwrap_or(ModelSession {
             owner: call.owner(),
             owns_registration: client.is_none(),
-            ..Session::default()
+            ..ModelSession::default()
         });
-        let mut session = Session { producer, is_connected: true, expiry_ms, due: None, will, ..earlier };
+        let mut session = ModelSession { producer, is_connected: true, expiry_ms, due: None, will, ..earlier };
         // The first user to resume a session that has none adopts it with its subscriptions.
         if session.owner.user.is_none() && call.actor.subject.is_some() {
             session.owner = call.owner();
@@ -149,7 +149,7 @@ impl Model {
         self.unwatch_will(id);
         let session = &mut self.sessions[&id];
         if std::mem::take(&mut session.is_connected) {
-            let Session { producer, expiry_ms, .. } = *session;
+            let ModelSession { producer, expiry_ms, .. } = *session;
             session.due = expiry_ms.map(|millis| later(self.now.elapsed, millis));
             self.report_session(id, SessionEvent::Disconnected);
             self.close_producer(producer);

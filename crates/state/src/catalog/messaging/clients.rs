@@ -1,7 +1,7 @@
 //! Clients with their presence, producers and sessions.
 
 use restante_proto::limits::usage::Resource;
-use restante_proto::messaging::consumer::Link;
+use restante_proto::messaging::consumer::ConsumerLink;
 use restante_proto::messaging::internal::{is_reply_name, requester_of};
 use restante_proto::wire::client::{PresenceChange, PresenceEvent};
 use restante_proto::{Epoch, ErrorCode, Id, Name, NamespaceId, ProducerId, RegistrationId, RequestId, limits};
@@ -9,7 +9,7 @@ use restante_proto::{Epoch, ErrorCode, Id, Name, NamespaceId, ProducerId, Regist
 use super::producers::Producer;
 use crate::catalog::changes::{Charged, DirtyKey};
 use crate::catalog::destination::{Destination, Presence, Role};
-use crate::catalog::mqtt::sessions::Session;
+use crate::catalog::mqtt::sessions::StoredSession;
 use crate::catalog::objects::Catalog;
 use crate::entry::actor::Acting;
 use crate::entry::context::{CommandContext, EffectSink};
@@ -50,7 +50,7 @@ impl Catalog {
     }
 
     /// The link of an inbox's consumer or of a queue consumer, if it is connected to `server`.
-    pub(crate) fn link_at(&self, id: Id, server: &str) -> Option<Link> {
+    pub(crate) fn link_at(&self, id: Id, server: &str) -> Option<ConsumerLink> {
         let (attachment, epoch) = match self.destinations.find(id) {
             Some(client) => (client.inbox.consumer.as_ref()?, client.inbox.epoch()),
             None => (&self.consumers.get(self.id_base.strip(id))?.attachment, Epoch(0)),
@@ -146,16 +146,16 @@ impl Catalog {
         id
     }
 
-    pub(crate) fn session(&self, key: u32) -> Option<&Session> {
+    pub(crate) fn session(&self, key: u32) -> Option<&StoredSession> {
         self.sessions.by_log.get(&self.destinations.get(key).log_id()).map(|session| &**session)
     }
 
     /// Removes the session of the client at `key`. Give it back with [`Self::put_session`], or release it.
-    pub(crate) fn take_session(&mut self, key: u32) -> Option<Box<Session>> {
+    pub(crate) fn take_session(&mut self, key: u32) -> Option<Box<StoredSession>> {
         self.sessions.take(self.destinations.get(key).log_id())
     }
 
-    pub(crate) fn put_session(&mut self, key: u32, session: Box<Session>) {
+    pub(crate) fn put_session(&mut self, key: u32, session: Box<StoredSession>) {
         let log = self.destinations.get(key).log_id();
         self.changes.touch(DirtyKey::Session(log));
         if !session.is_connected() {

@@ -17,7 +17,7 @@ use rustc_hash::FxHashMap;
 use super::topics::{ClientConfig, EndedFilters, Feed, Filter, Policy, Subscribed, Topic, TopicId};
 use crate::catalog::changes::{Charged, DirtyKey};
 use crate::catalog::destination::Destination;
-use crate::catalog::mqtt::sessions::Session;
+use crate::catalog::mqtt::sessions::StoredSession;
 use crate::catalog::objects::Catalog;
 use crate::catalog::security::owners::PublishChecks;
 use crate::entry::actor::{Acting, Principal};
@@ -176,7 +176,7 @@ impl Catalog {
 
     /// Ends the subscriptions to topics of a `session` of the client at `key`. Most become [`EndedFilters`], which takes a
     /// fraction of the time that their removal does. Returns the number of filters examined.
-    pub(crate) fn end_session_filters(&mut self, key: u32, session: &mut Session) -> u64 {
+    pub(crate) fn end_session_filters(&mut self, key: u32, session: &mut StoredSession) -> u64 {
         let Destination { id, namespace, config, .. } = self.destinations.get(key);
         let (id, namespace, Some(config)) = (*id, *namespace, config) else { return 0 };
         let (examined, mut owners, mut others) = (config.filters.len() as u64, BTreeSet::new(), Vec::new());

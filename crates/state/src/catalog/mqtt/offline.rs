@@ -8,7 +8,7 @@ use restante_proto::limits::usage::share;
 use restante_proto::messaging::session::Source;
 use restante_proto::messaging::sharing::WhenFull;
 
-use super::sessions::Session;
+use super::sessions::StoredSession;
 use crate::catalog::destination::{Destination, Role, counted_bytes};
 use crate::catalog::messaging::topics::{Feed, Policy};
 use crate::catalog::objects::Catalog;
@@ -73,7 +73,7 @@ impl Catalog {
 
     /// Has the inbox at `key` and the groups of its `session` measured again. Call it when they may have gone offline or
     /// online.
-    pub(crate) fn remeasure_session(&mut self, key: u32, session: &Session) {
+    pub(crate) fn remeasure_session(&mut self, key: u32, session: &StoredSession) {
         self.changes.remeasure(key, self.destinations.get_mut(key));
         session.shared().for_each(|source| self.remeasure_group(key, source));
     }

@@ -20,7 +20,7 @@ use crate::index::log::LogId;
 
 /// Whether a session has a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Link {
+pub(crate) enum SessionLink {
     /// It consumes the inbox under this epoch.
     Connected(Epoch),
     /// It was connected when a backup was taken. The first entry after the restore disconnects it.
@@ -45,7 +45,7 @@ pub(crate) struct StoredWill {
 
 /// The session of one client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Session {
+pub(crate) struct StoredSession {
     /// The account of its user.
     pub owner: Principal,
     /// Whether it was admitted beyond a storage limit.
@@ -54,7 +54,7 @@ pub(crate) struct Session {
     pub owns_registration: bool,
     /// The producer of its latest connection.
     pub producer: Id,
-    pub link: Link,
+    pub link: SessionLink,
     /// How long it outlives a connection; `None` for ever.
     pub expiry_ms: Option<u64>,
     pub will: Option<Box<StoredWill>>,
@@ -70,7 +70,7 @@ pub(crate) struct Session {
     pub replays: BTreeMap<Name, Name>,
 }
 
-impl Session {
+impl StoredSession {
     /// The message of the will, if the session holds a copy of it.
     pub fn held_will(&self) -> Option<MessageId> {
         self.will.as_ref().filter(|will| will.due.is_none()).map(|will| will.message)
@@ -79,9 +79,9 @@ impl Session {
     /// When the state machine must next act on the session by itself.
     pub fn due(&self) -> Option<Time> {
         match self.link {
-            Link::Connected(_) => None,
-            Link::Restored => Some(Time(0)),
-            Link::Disconnected { until } => until,
+            SessionLink::Connected(_) => None,
+            SessionLink::Restored => Some(Time(0)),
+            SessionLink::Disconnected { until } => until,
         }
     }
 
@@ -94,7 +94,7 @@ impl Session {
     }
 
     pub fn is_connected(&self) -> bool {
-        matches!(self.link, Link::Connected(_))
+        matches!(self.link, SessionLink::Connected(_))
     }
 
     /// Its subscriptions to groups and queues.
@@ -126,7 +126,7 @@ impl Session {
             is_reserved: false,
             owns_registration,
             producer: ProducerId::default(),
-            link: Link::Connected(epoch),
+            link: SessionLink::Connected(epoch),
             expiry_ms: None,
             will: None,
             subscriptions: Default::default(),
@@ -143,7 +143,7 @@ impl Session {
 /// All sessions, by the log of their client's inbox.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
-    pub by_log: BTreeMap<LogId, Box<Session>>,
+    pub by_log: BTreeMap<LogId, Box<StoredSession>>,
     due: BTreeSet<(Time, LogId)>,
     /// The sessions in each [`Source::Group`], by the group's queue.
     members: BTreeMap<(NamespaceId, Name), BTreeSet<LogId>>,
@@ -157,18 +157,18 @@ impl Sessions {
     }
 
     /// Adds a session that was read from a checkpoint.
-    pub fn load(&mut self, namespace: NamespaceId, log: LogId, session: Box<Session>) {
+    pub fn load(&mut self, namespace: NamespaceId, log: LogId, session: Box<StoredSession>) {
         session.subscriptions.keys().for_each(|source| self.join(namespace, source, log));
         self.put(log, session);
     }
 
-    pub fn put(&mut self, log: LogId, session: Box<Session>) {
+    pub fn put(&mut self, log: LogId, session: Box<StoredSession>) {
         self.due.extend(session.due().map(|at| (at, log)));
         self.reserved.extend(session.is_reserved.then_some((session.owner, log)));
         self.by_log.insert(log, session);
     }
 
-    pub fn take(&mut self, log: LogId) -> Option<Box<Session>> {
+    pub fn take(&mut self, log: LogId) -> Option<Box<StoredSession>> {
         let session = self.by_log.remove(&log)?;
         self.reserved.remove(&(session.owner, log));
         session.due().map(|at| self.due.remove(&(at, log)));

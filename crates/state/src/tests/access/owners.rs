@@ -72,7 +72,8 @@ impl Fixture {
             label: Default::default(),
             connection: None,
         };
-        let Response::Attached(Attached { link: Link { consumer, .. }, .. }) = self.request_as(actor, receive) else {
+        let Response::Attached(Attached { link: ConsumerLink { consumer, .. }, .. }) = self.request_as(actor, receive)
+        else {
             return None;
         };
         let held = self.state.catalog.consumers.get(consumer).map(|it| it.held).filter(|held| *held > 0)?;

@@ -5,7 +5,7 @@ use restante_proto::Offset;
 
 use super::{Arrival, Owed, owed_to_consumer};
 use crate::checkers::audit::{Audit, Checked, Record};
-use crate::checkers::calls::links::{Link, highest_received};
+use crate::checkers::calls::links::{LoggedLink, highest_received};
 use crate::guarantee::Guarantee;
 use crate::history::DeliveryId;
 
@@ -17,11 +17,11 @@ pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
 }
 
 /// The inbox of `link` in a state, unless the link is fenced.
-fn inbox<'b>(audit: &'b Audit<'_>, link: &Link, state: usize) -> Option<&'b Destination> {
+fn inbox<'b>(audit: &'b Audit<'_>, link: &LoggedLink, state: usize) -> Option<&'b Destination> {
     audit.state(state).destinations.get(&link.id).filter(|it| it.inbox.epoch == link.epoch)
 }
 
-fn follow(audit: &Audit<'_>, record: &Record<'_>, link: &Link) -> Checked {
+fn follow(audit: &Audit<'_>, record: &Record<'_>, link: &LoggedLink) -> Checked {
     let (mut last, mut since) = (Offset(0), link.state);
     for (at, id, seen) in record.deliveries() {
         let arrival = Arrival { audit, record, at, seen };

@@ -11,7 +11,7 @@ use restante_proto::{Id, Tag};
 use super::{Arrival, Owed, owed_to_consumer};
 use crate::checkers::audit::{Audit, Checked, Record};
 use crate::checkers::calls::failures::may_be_interrupted;
-use crate::checkers::calls::links::{Link, at_tag, highest_received, starts_once};
+use crate::checkers::calls::links::{LoggedLink, at_tag, highest_received, starts_once};
 use crate::checkers::log::Grant;
 use crate::guarantee::Guarantee;
 use crate::history::{Action, Delivery, DeliveryId, Reply, Settle, Source};
@@ -177,7 +177,7 @@ pub(super) fn owed<'b, 'a>(audit: &Audit<'_>, record: &'b Record<'a>) -> Vec<Owe
         if record.polls_queues() {
             return !state.leasable(queue).is_empty();
         }
-        let has_news = |link: &Link| {
+        let has_news = |link: &LoggedLink| {
             let last = highest_received(record.receptions[..index].iter().filter_map(|it| it.received), link);
             state.consumers.get(&link.id).filter(|it| !it.has_ended()).is_none_or(|consumer| {
                 // The client library releases a lease that is too short to reach the application, and gets the next.

@@ -8,7 +8,7 @@ use restante_proto::{Epoch, Id, Offset};
 
 use super::{Arrival, Owed, owed_to_consumer};
 use crate::checkers::audit::{Audit, Moment, Record};
-use crate::checkers::calls::links::Link;
+use crate::checkers::calls::links::LoggedLink;
 use crate::guarantee::{Guarantee, Violation};
 use crate::history::{DeliveryId, Received, Source};
 
@@ -24,7 +24,7 @@ pub(super) struct Position {
 }
 
 impl Position {
-    fn of(link: &Link) -> Self {
+    fn of(link: &LoggedLink) -> Self {
         Self { log: link.id, after: link.acked, epoch: Some(link.epoch), since: link.state }
     }
 
@@ -106,8 +106,9 @@ pub(super) fn follow(audit: &Audit<'_>, record: &Record<'_>) -> Result<Vec<BTree
             }
             Received::Missed(count) => current.flat_map(|it| it.after_missing(audit, *count, at)).collect(),
             Received::Moved(to) => {
-                let is_later =
-                    |link: &&Link| link.state <= at.known && current.clone().any(|it| it.epoch < Some(link.epoch));
+                let is_later = |link: &&LoggedLink| {
+                    link.state <= at.known && current.clone().any(|it| it.epoch < Some(link.epoch))
+                };
                 record.links.iter().filter(is_later).filter(|link| link.acked == *to).map(Position::of).collect()
             }
             _ => break,

@@ -11,7 +11,7 @@ mod users;
 use std::time::Duration;
 
 use axum::Router;
-use restante_broker::{RequestError, Session};
+use restante_broker::{RequestError, RequestSession};
 use restante_proto::request::operation::Operation;
 use restante_proto::request::query::{Answer, Query};
 use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery};
@@ -43,14 +43,14 @@ pub(super) fn routes() -> Router {
         .into_router()
 }
 
-async fn read(session: &Session, query: AccessQuery) -> Result<AccessAnswer, Problem> {
+async fn read(session: &RequestSession, query: AccessQuery) -> Result<AccessAnswer, Problem> {
     match session.query(&Query::Access(query), Duration::ZERO).await?.answer {
         Answer::Access(answer) => Ok(answer),
         _ => Err(Problem::unexpected_answer()),
     }
 }
 
-async fn change(session: &Session, change: AccessChange) -> Result<(), RequestError> {
+async fn change(session: &RequestSession, change: AccessChange) -> Result<(), RequestError> {
     session.operate(Operation::Access(change)).await.map(drop)
 }
 

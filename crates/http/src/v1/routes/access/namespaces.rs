@@ -2,7 +2,7 @@
 
 use axum::Extension;
 use axum::http::StatusCode;
-use restante_broker::{Caller, Session};
+use restante_broker::{Caller, RequestSession};
 use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery, NamespaceInfo};
 use restante_proto::{Name, NameKind};
 
@@ -70,7 +70,7 @@ pub(super) async fn get(
     Ok(Reply::json(StatusCode::OK, &describe(&caller.connect()?, namespace).await?))
 }
 
-async fn describe(session: &Session, namespace: Name) -> Result<NamespaceInfo, Problem> {
+async fn describe(session: &RequestSession, namespace: Name) -> Result<NamespaceInfo, Problem> {
     match read(session, AccessQuery::Namespace(namespace)).await? {
         AccessAnswer::Namespace(namespace) => Ok(namespace),
         _ => Err(Problem::unexpected_answer()),

@@ -2,7 +2,7 @@
 
 use axum::Extension;
 use axum::http::StatusCode;
-use restante_broker::{Caller, RequestError, Session};
+use restante_broker::{Caller, RequestError, RequestSession};
 use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery, ListChange, RoleInfo};
 use restante_proto::security::permission::Permission;
 use restante_proto::{ErrorCode, Name};
@@ -65,7 +65,7 @@ pub(super) async fn get(Extension(caller): Extension<Caller>, RolePath(role): Ro
     Ok(Reply::json(StatusCode::OK, &describe(&caller.connect()?, role).await?))
 }
 
-async fn describe(session: &Session, role: Name) -> Result<RoleInfo, Problem> {
+async fn describe(session: &RequestSession, role: Name) -> Result<RoleInfo, Problem> {
     match read(session, AccessQuery::Role(role)).await? {
         AccessAnswer::Role(role) => Ok(role),
         _ => Err(Problem::unexpected_answer()),

@@ -2,7 +2,7 @@
 
 use axum::Extension;
 use axum::http::StatusCode;
-use restante_broker::{Caller, Session};
+use restante_broker::{Caller, RequestSession};
 use restante_proto::Name;
 use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery, ListChange, UserInfo};
 
@@ -72,7 +72,7 @@ pub(super) async fn get(Extension(caller): Extension<Caller>, UserPath(user): Us
     Ok(Reply::json(StatusCode::OK, &describe(&caller.connect()?, user).await?))
 }
 
-async fn describe(session: &Session, user: Name) -> Result<UserInfo, Problem> {
+async fn describe(session: &RequestSession, user: Name) -> Result<UserInfo, Problem> {
     match read(session, AccessQuery::User(user)).await? {
         AccessAnswer::User(user) => Ok(user),
         _ => Err(Problem::unexpected_answer()),
