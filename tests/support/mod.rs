@@ -7,29 +7,32 @@
 pub mod forwarder;
 pub mod http;
 pub mod mail;
+pub mod process;
 pub mod queues;
 pub mod raw;
 pub mod traffic;
+pub mod wait;
 
-use std::fs::File;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use self::process::{Logged, Process};
+use self::wait::poll;
+pub use self::wait::wait_for;
+
 /// The binary under test.
 pub const RESTANTE: &str = env!("CARGO_BIN_EXE_restante");
 /// Timeout for any single step. It is generous because test machines can be slow.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
-/// Interval between checks of a condition.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A `restante` command that inherits no `RESTANTE_*` variables, and does not see the user's contexts.
 pub fn restante() -> Command {
@@ -60,13 +63,9 @@ pub fn run(command: &mut Command) -> Ran {
 #[track_caller]
 pub fn run_briefly(command: &mut Command) -> Ran {
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the command can be started");
-    let deadline = Instant::now() + TIMEOUT;
-    while child.try_wait().expect("wait for process").is_none() {
-        if Instant::now() > deadline {
-            drop(child.kill());
-            panic!("the command did not exit: {:#?}", child.wait_with_output());
-        }
-        std::thread::sleep(POLL_INTERVAL);
+    if poll(|| child.try_wait().expect("wait for process")).is_none() {
+        drop(child.kill());
+        panic!("the command did not exit: {:#?}", child.wait_with_output());
     }
     let Output { status, stdout, stderr } = child.wait_with_output().expect("wait for process");
     Ran {
@@ -161,22 +160,6 @@ fn allow_open_files() {
     }
 }
 
-/// Polls `check` until it returns a value.
-///
-/// # Panics
-/// After [`TIMEOUT`], with `what` in the message.
-#[track_caller]
-pub fn wait_for<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(found) = check() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "timed out after {TIMEOUT:?} waiting for {what}");
-        std::thread::sleep(POLL_INTERVAL);
-    }
-}
-
 /// Whether a process exists and is not a zombie.
 pub fn is_alive(pid: u32) -> bool {
     let state = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok();
@@ -211,7 +194,7 @@ pub struct Cluster {
     token: Option<String>,
     /// The executable of each server.
     programs: Vec<PathBuf>,
-    children: Vec<Option<Child>>,
+    children: Vec<Option<Process>>,
     /// The number of servers, at the end of the list, that are not part of the initial cluster.
     spares: usize,
 }
@@ -328,9 +311,8 @@ impl Cluster {
 
     /// The command that runs server `index`, without output redirection.
     pub fn serve(&self, index: usize) -> Command {
-        let mut command = restante_at(&self.programs[index]);
-        command.args(["serve", "--name", &self.name(index), "--listen", &self.address(index)]);
-        command.args(["--cluster", &self.list(index), "--die-with-parent", &std::process::id().to_string()]);
+        let mut command = process::serve(restante_at(&self.programs[index]));
+        command.args(["--name", &self.name(index), "--listen", &self.address(index), "--cluster", &self.list(index)]);
         command.arg("--data").arg(self.data(index)).args(&self.arguments);
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command
@@ -340,10 +322,7 @@ impl Cluster {
     #[track_caller]
     pub fn start_server(&mut self, index: usize) {
         assert!(self.children[index].is_none(), "{} runs already", self.name(index));
-        let log = File::options().create(true).append(true).open(self.log_path(index)).expect("a log file");
-        let both = log.try_clone().expect("a second handle");
-        let child = self.serve(index).stdout(both).stderr(log).spawn().expect("the server can be started");
-        self.children[index] = Some(child);
+        self.children[index] = Some(Process::start(&mut self.serve(index), Logged::Both, self.log_path(index)));
     }
 
     /// Starts all servers that are not running.
@@ -365,7 +344,7 @@ impl Cluster {
     /// The process id of the running server `index`.
     #[track_caller]
     pub fn pid(&self, index: usize) -> u32 {
-        self.children[index].as_ref().expect("the server runs").id()
+        self.children[index].as_ref().expect("the server runs").child.id()
     }
 
     /// Whether server `index` was started and has not been stopped by the test.
@@ -376,9 +355,7 @@ impl Cluster {
     /// Kills server `index` with SIGKILL.
     #[track_caller]
     pub fn kill(&mut self, index: usize) {
-        let mut child = self.children[index].take().expect("the server runs");
-        child.kill().expect("kill");
-        let status = child.wait().expect("wait for process");
+        let status = self.children[index].take().expect("the server runs").kill();
         assert_eq!(status.signal(), Some(9), "{} had ended by itself: {}", self.name(index), self.log(index));
     }
 
@@ -392,12 +369,12 @@ impl Cluster {
 
     /// Signals all servers before waiting for any, and returns their exit statuses.
     fn end_all(&mut self) -> Vec<(usize, ExitStatus)> {
-        for child in self.children.iter_mut().flatten() {
-            drop(child.kill());
+        for server in self.children.iter_mut().flatten() {
+            drop(server.child.kill());
         }
         let mut ended = Vec::new();
         for (index, child) in self.children.iter_mut().enumerate() {
-            if let Some(status) = child.take().and_then(|mut child| child.wait().ok()) {
+            if let Some(status) = child.take().and_then(|mut server| server.child.wait().ok()) {
                 ended.push((index, status));
             }
         }
@@ -407,16 +384,13 @@ impl Cluster {
     /// Stops server `index` with SIGTERM and waits for it to exit.
     #[track_caller]
     pub fn stop(&mut self, index: usize) -> ExitStatus {
-        let mut child = self.children[index].take().expect("the server runs");
-        signal(child.id(), "TERM");
-        wait_for("a server to stop", || child.try_wait().expect("wait for process"))
+        self.children[index].take().expect("the server runs").stop()
     }
 
     /// Waits for server `index` to exit by itself.
     #[track_caller]
     pub fn wait_for_exit(&mut self, index: usize) -> ExitStatus {
-        let mut child = self.children[index].take().expect("the server runs");
-        wait_for("a server to end by itself", || child.try_wait().expect("wait for process"))
+        self.children[index].take().expect("the server runs").wait_for_exit()
     }
 
     /// A `restante` command configured with this cluster's servers and [`TIMEOUT`].
@@ -463,13 +437,12 @@ impl Cluster {
     #[track_caller]
     fn wait_until_with(&self, arguments: &[&str], what: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let mut last = None;
-        let deadline = Instant::now() + TIMEOUT;
-        while Instant::now() < deadline {
+        let found = poll(|| {
             last = self.status_with(arguments);
-            if let Some(status) = last.take_if(|status| condition(status)) {
-                return status;
-            }
-            std::thread::sleep(POLL_INTERVAL);
+            last.take_if(|status| condition(status))
+        });
+        if let Some(status) = found {
+            return status;
         }
         let logs: Vec<String> = (0..self.len()).map(|n| tail(&self.name(n), &self.log(n))).collect();
         panic!("timed out after {TIMEOUT:?} waiting for {what}; last status: {last:#?}\n{}", logs.join("\n"));
@@ -509,7 +482,8 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            for index in 0..self.len() {
+            // The running servers print their logs when they are dropped.
+            for index in (0..self.len()).filter(|index| !self.is_started(*index)) {
                 eprintln!("{}", tail(&self.name(index), &self.log(index)));
             }
         }

@@ -2,18 +2,9 @@
 
 use restante_client::{Client, Delivery, Job, Queue, QueueConsumer};
 
+use super::Cluster;
 use super::traffic::within;
-use super::{Cluster, POLL_INTERVAL};
-
-/// Polls `check` until it returns `true`.
-pub async fn eventually(what: &str, mut check: impl AsyncFnMut() -> bool) {
-    within(what, async {
-        while !check().await {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    })
-    .await;
-}
+use super::wait::eventually;
 
 /// A message's payload as a string.
 pub fn text(message: &Delivery) -> &str {

@@ -2,7 +2,6 @@
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
-use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use restante_proto::messaging::consumer::{Attach, Attached, ConsumerLink};
@@ -53,15 +52,10 @@ impl Raw {
     /// Reconnects to the same server, retrying until it is ready.
     #[track_caller]
     fn reconnect(&mut self) {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
+        super::wait_for(&format!("{} to serve", self.address), || {
             *self = Self::silent(&self.address);
-            if self.handshake() {
-                return;
-            }
-            assert!(Instant::now() < deadline, "{} does not serve", self.address);
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            self.handshake().then_some(())
+        });
     }
 
     /// Sends `Hello` and returns whether the server accepted it.

@@ -1,9 +1,10 @@
 //! Operator commands against real processes under traffic. No message may be lost, duplicated or reordered.
 
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::{Child, Stdio};
 
 use serde_json::Value;
 
+use crate::support::process::{ClusterProcess, Process};
 use crate::support::traffic::{Plan, Traffic};
 use crate::support::{Cluster, Ran, free_ports, is_alive, problems, restante, row, run, signal, wait_for};
 
@@ -130,72 +131,21 @@ async fn every_server_is_drained_restarted_and_undrained_under_traffic() {
     cluster.wait_until_equal();
 }
 
-/// A running `restante cluster` with three servers.
-struct ClusterProcess {
-    directory: tempfile::TempDir,
-    addresses: Vec<String>,
-    child: Child,
-}
-
-impl ClusterProcess {
-    fn start() -> Self {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let ports = free_ports(3);
-        let list = ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        let log = std::fs::File::create(directory.path().join("log")).expect("a log file");
-        let child = restante()
-            .args(["cluster", "--ports", &list, "--data"])
-            .arg(directory.path().join("data"))
-            .stdout(log.try_clone().expect("a second handle"))
-            .stderr(log)
-            .spawn()
-            .expect("the cluster can be started");
-        Self { directory, addresses: ports.iter().map(|port| format!("127.0.0.1:{port}")).collect(), child }
-    }
-
-    fn log(&self) -> String {
-        std::fs::read_to_string(self.directory.path().join("log")).unwrap_or_default()
-    }
-
-    /// Returns the pid of every server process started so far, in order.
-    fn pids(&self) -> Vec<u32> {
-        let pid = |line: &str| line.rsplit_once("(pid ")?.1.trim_end_matches(')').parse().ok();
-        self.log().lines().filter_map(pid).collect()
-    }
-
-    fn restart(&self) -> Ran {
-        run(restante().args(["cluster", "restart", "--rolling", "--data"]).arg(self.directory.path().join("data")))
-    }
-
-    fn stop(&mut self) -> ExitStatus {
-        signal(self.child.id(), "TERM");
-        wait_for("the cluster to stop", || self.child.try_wait().expect("try_wait"))
-    }
-}
-
-impl Drop for ClusterProcess {
-    fn drop(&mut self) {
-        // The servers exit with their parent.
-        drop(self.child.kill());
-        drop(self.child.wait());
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_restart_under_traffic() {
     let mut all = ClusterProcess::start();
     let traffic = Traffic::start(all.addresses.clone(), plan()).await;
     traffic.wait_for_progress(50);
-    assert_eq!(all.pids().len(), 3, "{}", all.log());
+    assert_eq!(all.pids().len(), 3, "{}", all.process.log());
     let restarted = all.restart();
     assert!(restarted.clone().ok().contains("all servers were restarted"), "{restarted:#?}");
     assert!(restarted.stderr.contains("a is drained") && restarted.stderr.contains("c is back"), "{restarted:#?}");
     let pids = all.pids();
-    assert_eq!(pids.len(), 6, "{}", all.log());
+    assert_eq!(pids.len(), 6, "{}", all.process.log());
     assert_eq!(pids.iter().map(|pid| is_alive(*pid)).collect::<Vec<_>>(), [false, false, false, true, true, true]);
     traffic.wait_for_progress(50);
     traffic.finish().await;
-    assert!(all.stop().success(), "{}", all.log());
+    assert!(all.process.stop().success(), "{}", all.process.log());
     all.restart().fails(4, "no `restante cluster` is running");
 }
 
@@ -204,12 +154,12 @@ fn rolling_restart_starts_with_a_stopped_server() {
     let mut all = ClusterProcess::start();
     run(restante().args(["--servers", &all.addresses.join(","), "register", "alice"])).ok();
     signal(all.pids()[2], "KILL");
-    wait_for("the exit to be reported", || all.log().contains("c was killed by signal 9").then_some(()));
+    all.process.wait_for_log("c was killed by signal 9");
     // The restart must start c first: without it, stopping another server loses the quorum.
     let restarted = all.restart();
     assert!(restarted.clone().ok().contains("all servers were restarted"), "{restarted:#?}");
-    assert_eq!(all.pids().iter().filter(|pid| is_alive(**pid)).count(), 3, "{}", all.log());
-    all.stop();
+    assert_eq!(all.pids().iter().filter(|pid| is_alive(**pid)).count(), 3, "{}", all.process.log());
+    all.process.stop();
 }
 
 #[test]
@@ -218,20 +168,15 @@ fn rolling_restart_follows_current_membership() {
     let d = format!("127.0.0.1:{}", free_ports(1)[0]);
     let operate = |arguments: &[&str]| run(restante().args(["--servers", &all.addresses.join(",")]).args(arguments));
     operate(&["server", "remove", "c", "--yes"]).ok();
-    let mut serve = restante();
-    serve.args(["serve", "--name", "d", "--die-with-parent", &std::process::id().to_string(), "--data"]);
-    serve.arg(all.directory.path().join("d"));
-    serve.args(["--cluster", &format!("a={},d={d}", all.addresses[0])]).stdout(Stdio::null()).stderr(Stdio::null());
-    let mut joins = serve.spawn().expect("the server can be started");
+    let mut joins = Process::extra_server("d", &format!("a={},d={d}", all.addresses[0]), all.directory.path());
     operate(&["server", "add", &format!("d={d}")]).ok();
     let restarted = all.restart();
     assert!(restarted.clone().ok().contains("all servers were restarted"), "{restarted:#?}");
     let expected = ["a is back", "b is back", "skipping c, which is not a cluster member"];
     assert!(expected.iter().all(|text| restarted.stderr.contains(text)), "{restarted:#?}");
-    assert_eq!(all.pids().len(), 5, "{}", all.log());
-    joins.kill().expect("kill");
-    joins.wait().expect("wait");
-    all.stop();
+    assert_eq!(all.pids().len(), 5, "{}", all.process.log());
+    joins.kill();
+    all.process.stop();
 }
 
 #[test]

@@ -1,11 +1,10 @@
 //! CLI behavior that needs no working cluster: help, argument errors, configuration and process management.
 
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
-use std::process::{Child, Stdio};
 
+use crate::support::process::ClusterProcess;
 use crate::support::{Ran, free_ports, is_alive, restante, run, run_briefly, signal, wait_for};
 
 const COMMANDS: [&str; 32] = [
@@ -297,71 +296,13 @@ fn server_does_not_start_if_parent_has_exited() {
     run(serve.arg(directory.path())).fails(1, "has already exited");
 }
 
-/// A running `restante cluster`, with its servers' pids and its remaining output.
-struct ClusterProcess {
-    child: Child,
-    servers: Vec<u32>,
-    lines: std::io::Lines<BufReader<std::process::ChildStdout>>,
-    _directory: tempfile::TempDir,
-}
-
-impl ClusterProcess {
-    fn start() -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let ports: Vec<String> = free_ports(3).iter().map(ToString::to_string).collect();
-        let mut command = restante();
-        command.args(["cluster", "--ports", &ports.join(","), "--data"]).arg(directory.path());
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let mut running = Self { child, servers: Vec::new(), lines, _directory: directory };
-        while running.servers.len() < 3 {
-            let line = running.line_with("(pid ");
-            let pid = line.split("(pid ").nth(1).and_then(|rest| rest.split(')').next());
-            running.servers.push(pid.unwrap().parse().unwrap());
-        }
-        running.line_with("press Ctrl-C to stop all servers");
-        for pid in &running.servers {
-            // Wait for `exec`: until then, the child is still a copy of its parent.
-            wait_for("a server's process", || {
-                let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
-                line.contains("\0serve\0").then_some(())
-            });
-        }
-        running
-    }
-
-    #[track_caller]
-    fn line_with(&mut self, text: &str) -> String {
-        let mut before = Vec::new();
-        for line in self.lines.by_ref() {
-            let line = line.unwrap();
-            if line.contains(text) {
-                return line;
-            }
-            before.push(line);
-        }
-        panic!("no line contains {text:?}; output: {before:#?}");
-    }
-
-    fn wait_until_servers_exit(&self) {
-        wait_for("all servers to be gone", || self.servers.iter().all(|pid| !is_alive(*pid)).then_some(()));
-    }
-}
-
-impl Drop for ClusterProcess {
-    fn drop(&mut self) {
-        drop(self.child.kill());
-        drop(self.child.wait());
-    }
-}
-
 #[test]
 fn ctrl_c_stops_the_whole_cluster() {
     let mut cluster = ClusterProcess::start();
     // `restante cluster` has installed its signal handlers by now, so SIGINT starts a graceful shutdown.
-    signal(cluster.child.id(), "INT");
-    cluster.line_with("stopping all");
-    let status = cluster.child.wait().unwrap();
+    signal(cluster.process.child.id(), "INT");
+    cluster.process.wait_for_log("stopping all");
+    let status = cluster.process.wait_for_exit();
     assert!(status.success(), "{status}");
     cluster.wait_until_servers_exit();
 }
@@ -369,7 +310,7 @@ fn ctrl_c_stops_the_whole_cluster() {
 #[test]
 fn second_cluster_cannot_use_the_same_directory() {
     let cluster = ClusterProcess::start();
-    let data = cluster._directory.path();
+    let data = &cluster.data();
     let asked = || UnixStream::connect(data.join("control")).ok();
     wait_for("its socket", asked);
     let ports: Vec<String> = free_ports(3).iter().map(ToString::to_string).collect();
@@ -382,12 +323,12 @@ fn second_cluster_cannot_use_the_same_directory() {
 #[test]
 fn killed_server_is_reported_and_others_keep_running() {
     let mut cluster = ClusterProcess::start();
-    signal(cluster.servers[1], "KILL");
-    let line = cluster.line_with("was killed by signal 9");
+    signal(cluster.pids()[1], "KILL");
+    let line = cluster.process.wait_for_log("was killed by signal 9");
     assert!(line.contains("b was killed"), "{line}");
     assert!(line.contains("2 of 3 are running"), "{line}");
-    assert!(is_alive(cluster.servers[0]) && is_alive(cluster.servers[2]));
-    assert!(cluster.child.try_wait().unwrap().is_none());
+    assert!(is_alive(cluster.pids()[0]) && is_alive(cluster.pids()[2]));
+    assert!(cluster.process.child.try_wait().unwrap().is_none());
 }
 
 #[test]
@@ -395,14 +336,13 @@ fn no_server_outlives_a_cluster_command_that_was_killed() {
     let mut cluster = ClusterProcess::start();
     // Wait until each server holds its directory lock, which proves that it has already set its parent-death signal.
     for name in ["a", "b", "c"] {
-        let lock = cluster._directory.path().join(name).join("lock");
+        let lock = cluster.data().join(name).join("lock");
         wait_for("a server's lock", || {
             let file = File::open(&lock).ok()?;
             matches!(file.try_lock(), Err(std::fs::TryLockError::WouldBlock)).then_some(())
         });
     }
-    cluster.child.kill().unwrap();
-    cluster.child.wait().unwrap();
+    cluster.process.kill();
     cluster.wait_until_servers_exit();
 }
 

@@ -12,8 +12,9 @@ use restante_client::{
 
 use crate::support::Cluster;
 use crate::support::mail::{registered, single_server, take};
-use crate::support::queues::{drain, eventually, next_job, restart_server_of, text};
+use crate::support::queues::{drain, next_job, restart_server_of, text};
 use crate::support::traffic::{name, within};
+use crate::support::wait::eventually;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const HOUR: Duration = Duration::from_secs(3600);

@@ -15,8 +15,9 @@ use restante_proto::request::operation::Operation;
 use restante_proto::{Epoch, Offset};
 
 use crate::support::mail::{payloads, registered, single_server, take};
-use crate::support::queues::{drain, eventually, next_job, restart_server_of, text};
+use crate::support::queues::{drain, next_job, restart_server_of, text};
 use crate::support::traffic::{name, within};
+use crate::support::wait::eventually;
 use crate::support::{Cluster, TIMEOUT};
 
 const MILLISECOND: Duration = Duration::from_millis(1);

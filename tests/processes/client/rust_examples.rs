@@ -19,7 +19,8 @@ use std::process::{Child, Command, Stdio};
 use restante_client::QueueOptions;
 
 use crate::support::mail::{registered, single_server};
-use crate::support::queues::{drain, eventually};
+use crate::support::queues::drain;
+use crate::support::wait::eventually;
 use crate::support::{Cluster, run_briefly};
 
 /// The variable that names the example to run.

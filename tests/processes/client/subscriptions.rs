@@ -11,8 +11,9 @@ use restante_client::{
 
 use crate::support::Cluster;
 use crate::support::mail::{payloads, registered, single_server, take};
-use crate::support::queues::{drain, eventually, restart_server_of, text};
+use crate::support::queues::{drain, restart_server_of, text};
 use crate::support::traffic::{name, within};
+use crate::support::wait::eventually;
 
 async fn retained(client: &Client, limits: RetentionOptions) -> Topic {
     let topic = client.topic("events");

@@ -1,14 +1,13 @@
 //! Growing, shrinking and replacing a cluster under traffic. No message may be lost, duplicated or reordered, and
 //! clients must discover new servers by themselves.
 
-use std::time::Duration;
-
 use restante_client::{Client, Error};
 use restante_proto::ErrorCode;
 
 use crate::support;
 use crate::support::Cluster;
 use crate::support::traffic::{Plan, Traffic, client, name};
+use crate::support::wait::{eventually, poll_async};
 
 /// A moderate load for long-running tests.
 fn plan() -> Plan {
@@ -23,21 +22,17 @@ async fn operator(cluster: &Cluster) -> Client {
 /// Waits until the cluster consists of exactly these voters.
 async fn wait_for_voters(cluster: &Cluster, voters: &[usize]) {
     let names: Vec<String> = voters.iter().map(|index| cluster.name(*index)).collect();
-    let deadline = std::time::Instant::now() + support::TIMEOUT;
     let mut last = None;
-    while std::time::Instant::now() < deadline {
+    let found = poll_async(support::TIMEOUT, async || {
         let admin = operator(cluster).await;
-        if let Ok(status) = admin.admin().status().await {
-            let all: Vec<&str> = status.servers.iter().map(|row| row.server.name.as_str()).collect();
-            if status.leader.is_some() && all == names && status.servers.iter().all(|row| row.voter) {
-                return admin.close().await;
-            }
-            last = Some(status);
-        }
+        let status = admin.admin().status().await;
         admin.close().await;
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    panic!("timed out waiting for {names:?} to vote: {last:#?}");
+        let status = last.insert(status.ok()?);
+        let all: Vec<&str> = status.servers.iter().map(|row| row.server.name.as_str()).collect();
+        (status.leader.is_some() && all == names && status.servers.iter().all(|row| row.voter)).then_some(())
+    })
+    .await;
+    assert!(found.is_some(), "timed out waiting for {names:?} to vote: {last:#?}");
 }
 
 async fn add(cluster: &mut Cluster, index: usize) {
@@ -142,16 +137,12 @@ async fn unsafe_membership_changes_are_rejected() {
     let leader = cluster.wait_for_leader();
     let (down, up) = ((leader + 1) % 3, name(&cluster.name((leader + 2) % 3)));
     cluster.kill(down);
-    // Wait for the leader to notice that the server is down.
     let at_leader = client(&cluster.addresses(), Some(name(&cluster.name(leader)))).await;
     let is_missed = |status: &restante_proto::wire::client::Status| {
         status.servers.iter().any(|row| *row.server.name == *cluster.name(down) && !row.reachable)
     };
-    let deadline = std::time::Instant::now() + support::TIMEOUT;
-    while !is_missed(&at_leader.admin().status().await.expect("a status")) {
-        assert!(std::time::Instant::now() < deadline, "the leader did not notice that a server is down");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let has_noticed = async || is_missed(&at_leader.admin().status().await.expect("a status"));
+    eventually("the leader to notice that a server is down", has_noticed).await;
     let expected = Err(Error::Rejected(ErrorCode::WouldLoseQuorum { voters: 2, reachable: 1 }));
     assert_eq!(operator.admin().remove_server(&up).await, expected, "of the two that would remain one is down");
     // Removing the server that is down is safe: both remaining servers are up.

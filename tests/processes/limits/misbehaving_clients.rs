@@ -1,7 +1,5 @@
 //! Misbehaving, lost, slow and greedy clients against real servers.
 
-use std::time::Instant;
-
 use bytes::BytesMut;
 use restante_client::{Client, Delivery, Error, SendError};
 use restante_proto::limits;
@@ -15,11 +13,11 @@ use restante_proto::{
     SendRejection, Sequence,
 };
 
-use crate::support;
 use crate::support::http::{call, expect_status, limit_hits};
 use crate::support::mail::{registered, single_server, take};
 use crate::support::raw::Raw;
 use crate::support::traffic::{client, name, within};
+use crate::support::wait::eventually;
 use crate::support::{Cluster, wait_for};
 
 fn offsets(deliveries: &[Delivery]) -> Vec<u64> {
@@ -333,10 +331,7 @@ async fn lost_consumer_goes_offline_and_its_successor_resumes() {
     };
     assert_eq!(online().await, (true, "b".to_owned(), 4));
     drop(raw);
-    let deadline = Instant::now() + support::TIMEOUT;
-    while online().await.0 {
-        assert!(Instant::now() < deadline, "the client never went offline");
-    }
+    eventually("the client to go offline", async || !online().await.0).await;
     assert_eq!(online().await, (false, "b".to_owned(), 4));
     let address = cluster.address(2);
     let row = tokio::task::spawn_blocking(move || expect_status(&call(&address, "GET", "/clients/bob", None), 200))
@@ -362,10 +357,7 @@ async fn consumer_of_crashed_server_is_offline_after_restart() {
     cluster.start_server(0);
     cluster.wait_for_leader();
     let observer = client(&cluster.addresses(), None).await;
-    let deadline = Instant::now() + support::TIMEOUT;
-    while observer.clients().await.unwrap()[0].online {
-        assert!(Instant::now() < deadline, "the client never went offline");
-    }
+    eventually("the client to go offline", async || !observer.clients().await.unwrap()[0].online).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

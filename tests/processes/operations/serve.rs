@@ -1,49 +1,27 @@
 //! `restante serve` as a service: defaults, growth, settings, SIGHUP, health probes and `sd_notify`.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::path::Path;
+use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use restante_proto::security::auth::Secret;
 use ring::hmac;
 use serde_json::{Value, json};
 
+use crate::support::process::{self, Logged, Process};
 use crate::support::{Cluster, Ran, TIMEOUT, free_ports, restante, run, run_briefly, signal, wait_for};
 
-/// A server that is started with only the given flags.
-struct Server {
-    child: Child,
-    log: PathBuf,
-}
-
-impl Server {
-    fn start(directory: &Path, flags: &str) -> Self {
-        fs::create_dir_all(directory).unwrap();
-        let log = directory.join("server.log");
-        let mut serve = command(directory, &format!("serve --die-with-parent {} {flags}", std::process::id()));
-        let server = Self { child: serve.stderr(File::create(&log).unwrap()).spawn().unwrap(), log };
-        server.wait_for_log("the web console is at");
-        server
-    }
-
-    #[track_caller]
-    fn wait_for_log(&self, text: &str) {
-        wait_for(text, || fs::read_to_string(&self.log).unwrap().contains(text).then_some(()));
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("{}", fs::read_to_string(&self.log).unwrap_or_default());
-        }
-        drop(self.child.kill());
-        drop(self.child.wait());
-    }
+/// Starts a server with only the given flags.
+fn start_server(directory: &Path, flags: &str) -> Process {
+    fs::create_dir_all(directory).unwrap();
+    let mut serve = process::serve(command(directory, ""));
+    let server = Process::start(serve.args(flags.split_whitespace()), Logged::Stderr, directory.join("server.log"));
+    server.wait_for_log("the web console is at");
+    server
 }
 
 fn command(directory: &Path, line: &str) -> Command {
@@ -72,19 +50,19 @@ fn single_server_restarts_without_flags_moves_and_grows() {
     let directory = tempfile::tempdir().unwrap();
     let (a, b) = (directory.path().join("a"), directory.path().join("b"));
     let [first, moved, second] = addresses();
-    let server = Server::start(&a, &format!("--listen {first}"));
+    let server = start_server(&a, &format!("--listen {first}"));
     server.wait_for_log(&format!("a/restante-server-data, and the web console is at http://{first}/"));
     run_in(&a, &format!("queue create jobs --servers {first}")).ok();
     run_in(&a, &format!("queue send jobs kept --servers {first}")).ok();
     drop(server);
     run_in(&a, "health").fails(1, &format!("the server at {first} is unhealthy"));
-    let server = Server::start(&a, "");
+    let server = start_server(&a, "");
     wait_until_healthy(&a, "");
     drop(server);
     run_briefly(&mut command(&a, "serve --name z")).fails(7, "belongs to server a, not to z");
 
-    let server = Server::start(&a, &format!("--listen {moved}"));
-    let joining = Server::start(&b, &format!("--name b --cluster a={moved},b={second}"));
+    let server = start_server(&a, &format!("--listen {moved}"));
+    let joining = start_server(&b, &format!("--name b --cluster a={moved},b={second}"));
     run_in(&a, &format!("server add b={second} --servers {moved}")).ok();
     let records = |directory: &Path, address: &str| {
         let file = fs::read(directory.join("restante-server-data/addresses")).unwrap();
@@ -95,11 +73,11 @@ fn single_server_restarts_without_flags_moves_and_grows() {
         (lists_move() && records(&a, &second) && records(&b, &moved)).then_some(())
     });
     drop((server, joining));
-    let servers = (Server::start(&a, ""), Server::start(&b, ""));
+    let servers = (start_server(&a, ""), start_server(&b, ""));
     assert!(run_in(&b, &format!("queue peek jobs --servers {second}")).ok().contains("kept"));
     drop(servers.0);
 
-    let server = Server::start(&a, &format!("--cluster a={moved},c=127.0.0.1:1"));
+    let server = start_server(&a, &format!("--cluster a={moved},c=127.0.0.1:1"));
     server.wait_for_log("c is not a member");
     server.wait_for_log(&format!("b={second} is missing from the list"));
 }
@@ -163,7 +141,7 @@ fn sighup_reloads_settings_keys_and_the_audit_log() {
     let (old, new) = ("old".repeat(16), "new".repeat(16));
     configure("");
     fs::write(here.join("secret"), &old).unwrap();
-    let server = Server::start(here, "--config restante.toml");
+    let server = start_server(here, "--config restante.toml");
     log_in(&old).ok();
 
     // An invalid file changes no setting, but the audit log is still reopened.
@@ -212,7 +190,7 @@ fn sighup_replaces_the_metrics_token() {
         &status == b"HTTP/1.1 200"
     };
     configure("old");
-    let server = Server::start(here, "--config restante.toml");
+    let server = start_server(here, "--config restante.toml");
     wait_until_healthy(here, &format!("--ready --address {address}"));
     assert_eq!((can_scrape("old"), can_scrape("new")), (true, false));
     configure("new");
@@ -227,7 +205,7 @@ fn health_detects_tls_and_needs_no_credentials() {
     let (here, [address]) = (directory.path(), addresses());
     run_in(here, &format!("init --servers a={address} --dir secure")).ok();
     let config = "--config secure/servers/a/restante.toml";
-    let _server = Server::start(here, config);
+    let _server = start_server(here, config);
     wait_until_healthy(here, config);
     wait_until_healthy(here, &format!("--ready --address {address}"));
 }
@@ -250,7 +228,7 @@ fn service_manager_is_notified_before_bootstrap() {
     let mut serve = cluster.serve(0);
     serve.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", "400000");
     let log = cluster.directory().join("notifying.log");
-    let mut server = Server { child: serve.stderr(File::create(&log).unwrap()).spawn().unwrap(), log };
+    let mut server = Process::start(&mut serve, Logged::Stderr, log);
 
     expect("READY=1");
     expect("STATUS=not ready");
@@ -264,7 +242,7 @@ fn service_manager_is_notified_before_bootstrap() {
     expect("READY=1");
     signal(server.child.id(), "TERM");
     expect("STOPPING=1");
-    assert!(wait_for("the server to stop", || server.child.try_wait().unwrap()).success());
+    assert!(server.wait_for_exit().success());
 }
 
 #[test]
@@ -272,10 +250,9 @@ fn local_cluster_passes_sighup_on_to_its_servers() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("cluster.log");
     let mut cluster = command(directory.path(), &format!("cluster --ports {}", free_ports(1)[0]));
-    let mut cluster = Server { child: cluster.stdout(File::create(&log).unwrap()).spawn().unwrap(), log };
+    let mut cluster = Process::start(&mut cluster, Logged::Stdout, log);
     cluster.wait_for_log("the web console is at");
     signal(cluster.child.id(), "HUP");
     cluster.wait_for_log("reloaded the settings");
-    signal(cluster.child.id(), "TERM");
-    assert!(wait_for("the cluster to stop", || cluster.child.try_wait().unwrap()).success());
+    assert!(cluster.stop().success());
 }

@@ -19,6 +19,7 @@ use crate::support;
 use crate::support::http::limit_hits;
 use crate::support::raw::Raw;
 use crate::support::traffic::{client, name, within};
+use crate::support::wait::poll_async;
 use crate::support::{Cluster, TIMEOUT, problems, run, run_briefly, wait_for};
 
 /// Acked messages: `(recipient, offset)` to `(sequence, payload)`.
@@ -406,17 +407,11 @@ async fn concurrent_backups_are_limited_and_slow_backup_blocks_no_client() {
 /// Downloads a backup, retrying until the slot of a disconnected client has been released.
 async fn back_up_when_slot_is_free(address: &str) -> restante_broker::backup::Summary {
     let client = client(&[address.to_owned()], None).await;
-    let deadline = std::time::Instant::now() + TIMEOUT;
-    loop {
-        match client.admin().backup().await {
-            Ok(mut backup) => {
-                while within("a part", backup.next()).await.expect("a part").is_some() {}
-                return backup.summary().cloned().expect("backup is complete");
-            }
-            Err(Error::Rejected(ErrorCode::TooManyBackups { .. })) if std::time::Instant::now() < deadline => {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-            Err(other) => panic!("{other}"),
-        }
-    }
+    let started = poll_async(TIMEOUT, async || match client.admin().backup().await {
+        Err(Error::Rejected(ErrorCode::TooManyBackups { .. })) => None,
+        result => Some(result.expect("a backup")),
+    });
+    let mut backup = started.await.expect("a free slot for a backup");
+    while within("a part", backup.next()).await.expect("a part").is_some() {}
+    backup.summary().cloned().expect("backup is complete")
 }

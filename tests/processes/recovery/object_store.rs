@@ -11,8 +11,8 @@ use restante_proto::{ErrorCode, Offset};
 use serde_json::Value;
 
 use crate::support::http::ask;
-use crate::support::queues::eventually;
 use crate::support::traffic::{client, within};
+use crate::support::wait::eventually;
 use crate::support::{self, Cluster, Ran, problems, run, wait_for};
 
 /// A directory with a store and a key, which outlives the clusters that use them.

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use restante_client::Consumer;
 
 use crate::support;
+use crate::support::process::Process;
 use crate::support::traffic::{Plan, Traffic, client, name, within};
 use crate::support::{Cluster, problems, row, run_briefly};
 
@@ -561,27 +562,10 @@ fn unknown_server_cannot_join() {
     cluster.run(&["register", "alice"]).ok();
     let port = support::free_ports(1)[0];
     let list = format!("{},stranger=127.0.0.1:{port}", cluster.list(0));
-    let log = cluster.directory().join("stranger.log");
-    let out = fs::File::create(&log).expect("a log file");
-    let mut command = support::restante();
-    command.args([
-        "serve",
-        "--name",
-        "stranger",
-        "--cluster",
-        &list,
-        "--die-with-parent",
-        &std::process::id().to_string(),
-    ]);
-    command.arg("--data").arg(cluster.directory().join("stranger")).stderr(out);
-    let mut child = command.spawn().expect("spawn");
-    let output = support::wait_for("the rejection to be logged", || {
-        let text = fs::read_to_string(&log).unwrap_or_default();
-        text.contains("rejected the join request").then_some(text)
-    });
-    assert!(output.contains("stranger"), "{output}");
-    child.kill().expect("kill");
-    child.wait().expect("wait for process");
+    let mut stranger = Process::extra_server("stranger", &list, cluster.directory());
+    stranger.wait_for_log("rejected the join request");
+    assert!(stranger.log().contains("stranger"));
+    stranger.kill();
     cluster.kill(0);
     cluster.run(&["register", "bob"]).ok();
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crc32c::{crc32c, crc32c_append};
 
+use crate::support::process::Process;
 use crate::support::traffic::{Plan, Traffic};
 use crate::support::{Cluster, free_ports, problems, restante, row, run_briefly, wait_for};
 
@@ -95,18 +96,9 @@ fn same_named_server_of_another_cluster_evicts_no_member() {
     let cluster = Cluster::start(3);
     let before = replica_id(&cluster, 0);
     let list = format!("a=127.0.0.1:{},b={}", free_ports(1)[0], cluster.address(1));
-    let log = cluster.directory().join("stranger.log");
-    let out = fs::File::create(&log).expect("a log file");
-    let mut command = restante();
-    command.args(["serve", "--name", "a", "--cluster", &list, "--die-with-parent", &std::process::id().to_string()]);
-    command.arg("--data").arg(cluster.directory().join("stranger")).stderr(out);
-    let mut child = command.spawn().expect("spawn");
-    wait_for("the rejection to be logged", || {
-        let text = fs::read_to_string(&log).unwrap_or_default();
-        text.contains("a was recently up with a different disk").then_some(())
-    });
-    child.kill().expect("kill");
-    child.wait().expect("wait for process");
+    let mut stranger = Process::extra_server("a", &list, cluster.directory());
+    stranger.wait_for_log("a was recently up with a different disk");
+    stranger.kill();
     assert_eq!(replica_id(&cluster, 0), before);
     cluster.wait_until_equal();
 }

@@ -10,7 +10,7 @@ use restante_proto::job::schedule::{Schedule, ScheduleStep, Timing};
 use restante_proto::job::search::{JobAction, JobChange, JobFilter, JobSearch};
 use restante_proto::limits::quota::ClusterQuota;
 use restante_proto::limits::usage::{Resource, UsageQuery};
-use restante_proto::messaging::consumer::{Attach, ConsumerLabel, ConsumerSource, ConsumerLink, Transport};
+use restante_proto::messaging::consumer::{Attach, ConsumerLabel, ConsumerLink, ConsumerSource, Transport};
 use restante_proto::messaging::retention::{OpenCursor, Start};
 use restante_proto::messaging::session::{Replay, SessionChange, SessionSubscription, Source};
 use restante_proto::messaging::sharing::{

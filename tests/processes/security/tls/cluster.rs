@@ -1,9 +1,9 @@
 //! A cluster that `restante init` has set up.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::sync::Arc;
 
 use restante_client::{ClientSettings, Credentials};
@@ -13,6 +13,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use crate::support::process::{self, Logged, Process};
 use crate::support::traffic::within;
 use crate::support::{Ran, TIMEOUT, free_ports, restante, run, run_briefly, wait_for};
 
@@ -21,9 +22,10 @@ pub const ALT_NAME: &str = "mq.example.org";
 
 /// Servers named `a`, `b` and so on. Commands run in a temporary directory that holds `restante-cluster`.
 pub struct SecureCluster {
+    /// Declared before `directory`, so that the servers are killed before their files are deleted.
+    children: BTreeMap<&'static str, Process>,
     directory: TempDir,
     pub addresses: BTreeMap<&'static str, String>,
-    children: BTreeMap<&'static str, Child>,
 }
 
 impl SecureCluster {
@@ -95,7 +97,9 @@ impl SecureCluster {
 
     fn serve(&self, name: &str, flags: &str) -> Command {
         let config = format!("restante-cluster/servers/{name}/restante.toml");
-        self.command(&format!("serve --config {config} --die-with-parent {} {flags}", std::process::id()))
+        let mut command = process::serve(self.command(""));
+        command.args(["--config", &config]).args(flags.split_whitespace());
+        command
     }
 
     /// Runs a server that is expected to refuse its settings.
@@ -105,15 +109,12 @@ impl SecureCluster {
     }
 
     pub fn start_server(&mut self, name: &'static str, flags: &str) {
-        let log = File::options().create(true).append(true).open(self.path(&format!("{name}.log"))).unwrap();
-        let child = self.serve(name, flags).stderr(log).spawn().unwrap();
+        let child = Process::start(&mut self.serve(name, flags), Logged::Stderr, self.path(&format!("{name}.log")));
         assert!(self.children.insert(name, child).is_none(), "{name} runs already");
     }
 
     pub fn kill(&mut self, name: &str) {
-        let mut child = self.children.remove(name).expect("the server runs");
-        child.kill().unwrap();
-        child.wait().unwrap();
+        self.children.remove(name).expect("the server runs").kill();
     }
 
     /// Removes the settings that start with any of `prefixes` from a server's config file.
@@ -166,19 +167,6 @@ impl SecureCluster {
         let authorization = format!("authorization: Bearer {}", self.admin_token());
         let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n{authorization}\r\nconnection: close\r\n\r\n");
         exchange(&self.addresses["a"], Some(self.tls()), request.as_bytes()).await.unwrap()
-    }
-}
-
-impl Drop for SecureCluster {
-    fn drop(&mut self) {
-        for name in self.children.keys().copied().collect::<Vec<_>>() {
-            self.kill(name);
-            if std::thread::panicking() {
-                let log = self.log(name);
-                let lines: Vec<&str> = log.lines().collect();
-                eprintln!("--- the end of {name}'s log\n{}", lines[lines.len().saturating_sub(15)..].join("\n"));
-            }
-        }
     }
 }
 
