@@ -222,7 +222,8 @@ impl AnsweringSession {
                 };
                 state.last_id += 1;
                 state.producers.insert(state.last_id, Name::new(name).ok()?);
-                let (producer, registration) = (Id(state.last_id), Id(inbox.id));
+                let producer = Id(state.last_id);
+                let registration = Id(inbox.id);
                 self.reply(&Reply::Operated {
                     request_id: *request_id,
                     outcome: Outcome::ProducerOpened { producer, registration },
@@ -236,7 +237,9 @@ impl AnsweringSession {
                 self.send(state, *producer, *sequence, to, &[content.len() as u32], content)?;
             }
             Command::SendBatch { producer, sequence, groups, sizes, .. } => {
-                let (mut sequence, mut sizes, mut contents) = (*sequence, &sizes[..], content);
+                let mut sequence = *sequence;
+                let mut sizes = &sizes[..];
+                let mut contents = content;
                 for group in groups {
                     let (Target::Client(to), own) = (&group.to, sizes.split_off(..group.count as usize)?) else {
                         return None;
@@ -259,7 +262,8 @@ impl AnsweringSession {
                 };
                 inbox.epoch += 1;
                 inbox.consumer = Some(Rc::clone(&self.outbox));
-                let (registration, epoch) = (Id(inbox.id), Epoch(inbox.epoch));
+                let registration = Id(inbox.id);
+                let epoch = Epoch(inbox.epoch);
                 let acked = Offset(inbox.last);
                 self.reply(&Reply::Attached {
                     request_id: *request_id,
@@ -291,7 +295,8 @@ impl AnsweringSession {
         sizes: &[u32],
         content: Bytes,
     ) -> Option<()> {
-        let ((&content_bytes, rest), count) = (sizes.split_first()?, sizes.len() as u64);
+        let (&content_bytes, rest) = sizes.split_first()?;
+        let count = sizes.len() as u64;
         let outcome = match state.inboxes.get_mut(to) {
             Some(inbox) => {
                 let offset = Offset(inbox.last + 1);
@@ -346,7 +351,8 @@ impl AnsweringSession {
         let bytes = |run: &DeliveryRun, content: &Bytes| limits::DELIVERY_BYTES_MAX + 3 * run.count() + content.len();
         while let Some((registration, epoch, run, content)) = backlog.next() {
             let mut total = bytes(&run, &content);
-            let (mut deliveries, mut contents) = (vec![run], vec![content]);
+            let mut deliveries = vec![run];
+            let mut contents = vec![content];
             while let Some((_, _, run, content)) = backlog.next_if(|(of, at, run, content)| {
                 total += bytes(run, content);
                 (*of, *at) == (registration, epoch) && total <= DELIVER_BYTES

@@ -106,7 +106,8 @@ fn sends_and_publish_acks(bencher: Bencher<'_, '_>) {
             },
         )
     };
-    let (to, message) = (name("recipient-1"), Message::from("x".repeat(256)));
+    let to = name("recipient-1");
+    let message = Message::from("x".repeat(256));
     bencher.counter(ItemsCount::new(MESSAGES)).with_inputs(opened).bench_values(|mut fixture| {
         let mut out = BytesMut::with_capacity(64 << 10);
         while fixture.done < MESSAGES {
@@ -134,7 +135,8 @@ fn sends_and_publish_acks(bencher: Bencher<'_, '_>) {
 
 #[divan::bench]
 fn deliveries_and_acks(bencher: Bencher<'_, '_>) {
-    let (registration, epoch) = (Id(2 << 16), Epoch(1));
+    let registration = Id(2 << 16);
+    let epoch = Epoch(1);
     let listening = || {
         attached(
             |session| session.attach(NOW, &name("recipient-1"), IN_FLIGHT as u32 * 2, 1),

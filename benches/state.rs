@@ -69,7 +69,8 @@ fn ready() -> (StateMachine, ProducerId, Vec<RegistrationId>) {
     writer.put(&samples::register(1, "sender", "a"), b"");
     writer.put(&samples::open_producer(2, "sender"), b"");
     for recipient in 0..RECIPIENTS {
-        let (name, request_id) = (format!("recipient-{recipient}"), 10 + u128::from(recipient));
+        let name = format!("recipient-{recipient}");
+        let request_id = 10 + u128::from(recipient);
         writer.put(&samples::register(request_id, &name, "a"), b"");
         let prefetch = 1024;
         let attach = Attach::inbox(request_id, &name, "a", prefetch).at(Epoch(0));
@@ -173,14 +174,17 @@ fn runs_and_acks(bencher: divan::Bencher<'_, '_>) {
     const RUN: u64 = 64;
     let (state, producer, registrations) = ready();
     let mut writer = Writer::after(&state);
-    let (sizes, contents) = (vec![CONTENT.len() as u32; RUN as usize], CONTENT.repeat(RUN as usize));
+    let sizes = vec![CONTENT.len() as u32; RUN as usize];
+    let contents = CONTENT.repeat(RUN as usize);
     for sent in (0..COMMANDS).step_by(RUN as usize) {
-        let (sequence, confirmed) = (Sequence(sent + 1), Sequence(sent));
+        let sequence = Sequence(sent + 1);
+        let confirmed = Sequence(sent);
         writer.put(
             &Command::plain_run(producer, sequence, confirmed, Target::Client("recipient-0"), sizes.clone()),
             &contents,
         );
-        let (registration, up_to) = (registrations[0], Offset(sent + RUN));
+        let registration = registrations[0];
+        let up_to = Offset(sent + RUN);
         writer.put(
             &Command::Ack { registration, epoch: Epoch(1), up_to, ranges: Vec::new(), request_id: None, name: None },
             b"",

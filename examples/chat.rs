@@ -43,7 +43,8 @@ pub async fn chat(name: &str) -> Result<(), Failure> {
     client.ensure_registered(name).await?;
     client.subscribe(name, ROOM).await?;
 
-    let (producer, consumer) = (client.open_producer(name).await?, client.consume(name, 256).await?);
+    let producer = client.open_producer(name).await?;
+    let consumer = client.consume(name, 256).await?;
     let goodbye = std::process::id().to_string();
     futures::try_join!(speak(producer, &goodbye), listen(consumer, &goodbye))?;
     client.close().await;

@@ -73,20 +73,23 @@ pub fn arrange(root: Command, arguments: impl Iterator<Item = OsString>) -> Comm
 
 /// Lists the commands by group, after the quick start. Unless the help `is_complete`, it describes only the first group.
 fn overview(root: Command, is_complete: bool) -> Command {
-    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
     let about = root.get_about().filter(|_| !is_complete).map_or("{about}".to_owned(), ToString::to_string);
     let mut template = format!("{about}\n\n{QUICK_START}\n\n{{usage-heading}} {{usage}}\n\n");
     let (described, named) = GROUPS.split_at(if is_complete { GROUPS.len() } else { 1 });
     for (heading, names) in described {
         template.push_str(&format!("{header}{heading}:{header:#}\n"));
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
-            let (name, about) = (command.get_name(), command.get_about().cloned().unwrap_or_default());
+            let name = command.get_name();
+            let about = command.get_about().cloned().unwrap_or_default();
             template.push_str(&format!("  {literal}{name:<12}{literal:#} {about}\n"));
         }
         template.push('\n');
     }
     for (heading, names) in named {
-        let (gap, names) = (" ".repeat(20 - heading.len()), names.join(" "));
+        let gap = " ".repeat(20 - heading.len());
+        let names = names.join(" ");
         template.push_str(&format!("{header}{heading}:{header:#}{gap}{literal}{names}{literal:#}\n"));
     }
     template.push_str(match is_complete {

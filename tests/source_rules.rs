@@ -220,7 +220,8 @@ fn names_after<'a>(code: &'a str, prefix: &str) -> Vec<&'a str> {
 
 /// Lists each path to a higher layer, or to a re-export of the crate's root, which could hide one.
 fn upward_paths(source: &Source, layers: &[&str]) -> Vec<String> {
-    let (code, module) = (source.product_code(), source.module());
+    let code = source.product_code();
+    let module = source.module();
     let Some(own) = layers.iter().position(|layer| *layer == module[0]) else {
         return vec![format!("{}: `{}` is not in the table", source.path, module[0])];
     };
@@ -246,8 +247,10 @@ fn uses_sibling(source: &Source, other: &Source) -> bool {
     if module.len() < 2 || other_module.len() < 2 || module[0] != other_module[0] || module == other_module {
         return false;
     }
-    let (code, other_code) = (source.product_code(), other.product_code());
-    let (types, functions) = (names_after(&code, "\nimpl "), names_after(&code, "fn "));
+    let code = source.product_code();
+    let other_code = other.product_code();
+    let types = names_after(&code, "\nimpl ");
+    let functions = names_after(&code, "fn ");
     let blocks = other_code.split("\nimpl ").skip(1).filter(|block| types.contains(&leading_identifier(block)));
     let mut methods = blocks.flat_map(|block| names_after(block, "fn "));
     imports(&code, &module, &other_module)

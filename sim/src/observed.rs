@@ -54,8 +54,14 @@ impl ServerState {
     pub(crate) fn update(&mut self, event: &Event) {
         match *event {
             Event::Role { term, is_leader } => self.leads = is_leader.then_some(term),
-            Event::MemberStatus { is_voter, .. } => (self.is_member, self.is_voter) = (true, is_voter),
-            Event::Quarantining { .. } => (self.is_member, self.is_voter) = (false, false),
+            Event::MemberStatus { is_voter, .. } => {
+                self.is_member = true;
+                self.is_voter = is_voter;
+            }
+            Event::Quarantining { .. } => {
+                self.is_member = false;
+                self.is_voter = false;
+            }
             Event::Applied { index, term, digest } => self.applied = Some(AppliedEntry { index, term, digest }),
             Event::Servers { ref servers, .. } => self.servers = Some(servers.clone()),
             Event::Resources(ref resources) => self.resources = Some(resources.clone()),
@@ -65,7 +71,9 @@ impl ServerState {
 
     /// Clears what belongs to a process. Facts about durable state survive a restart.
     pub(crate) fn restart(&mut self) {
-        (self.leads, self.is_member, self.is_voter) = (None, false, false);
+        self.leads = None;
+        self.is_member = false;
+        self.is_voter = false;
     }
 }
 

@@ -58,7 +58,8 @@ fn partition_and_crash(seed: u64) -> Plan {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut text = format!("seed {seed}\n{LOAD}\nfeatures queues topics\nprotocols library http legacy-http mqtt5\n");
     for faults in [["partition a | b c", "partition b | a c", "partition c | a b"], ["crash a", "crash b", "crash c"]] {
-        let (at, duration) = (rng.random_range(500..2000), rng.random_range(100..1000));
+        let at = rng.random_range(500..2000);
+        let duration = rng.random_range(100..1000);
         text += &format!("at {at}ms for {duration}ms {}\n", faults[rng.random_range(0..faults.len())]);
     }
     text.parse().expect("a plan")

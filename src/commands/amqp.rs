@@ -89,7 +89,9 @@ fn list(connections: &[json::AmqpConnection]) -> String {
         return "no AMQP connections\n".to_owned();
     }
     let row = |it: &json::AmqpConnection| {
-        let (id, consumers, unacked) = (it.id.to_string(), grouped(it.consumers.into()), grouped(it.unacked));
+        let id = it.id.to_string();
+        let consumers = grouped(it.consumers.into());
+        let unacked = grouped(it.unacked);
         let user = it.user.clone().unwrap_or_default();
         [&id, &it.name, &user, &it.product, &it.peer, &it.server, &it.opened_at, &consumers, &unacked]
             .map(|cell| if cell.is_empty() { "-".to_owned() } else { cell.clone() })

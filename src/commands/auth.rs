@@ -103,7 +103,8 @@ async fn client_can(
     id: &Name,
     permission: &Permission,
 ) -> Result<bool, restante_client::Error> {
-    let (stored, mut permissions) = (access.user(user).await?, Vec::new());
+    let stored = access.user(user).await?;
+    let mut permissions = Vec::new();
     for role in &stored.roles {
         permissions.extend(access.role(role).await?.permissions);
     }

@@ -342,7 +342,8 @@ impl Bench {
         run: u32,
         cancel: &Notify,
     ) -> Result<Value, Failure> {
-        let ([user, admin], progress) = (cluster.settings(), Arc::new(Progress::default()));
+        let [user, admin] = cluster.settings();
+        let progress = Arc::new(Progress::default());
         let restante = Restante::new(user, workload, plan);
         let work = async {
             let result = tokio::select! {
@@ -427,14 +428,16 @@ async fn with_progress<T>(progress: &Progress, run: u32, runs: u32, work: impl F
             ProgressStyle::with_template("{spinner} {msg}").unwrap_or_else(|_| ProgressStyle::default_spinner());
         ProgressBar::new_spinner().with_style(style)
     });
-    let (mut stage, mut since): (String, Instant) = (String::new(), runtime::now());
+    let mut stage: String = String::new();
+    let mut since: Instant = runtime::now();
     let mut work = std::pin::pin!(work);
     loop {
         let polled = runtime::timeout(POLL_INTERVAL, &mut work).await;
         let (now, publish_acks, deliveries) = progress.now();
         let changed = now != stage;
         if changed {
-            (stage, since) = (now, runtime::now());
+            stage = now;
+            since = runtime::now();
         }
         let which = if runs > 1 { format!("run {} of {runs}: ", run + 1) } else { String::new() };
         match &bar {

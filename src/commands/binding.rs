@@ -115,8 +115,9 @@ impl Definition {
     /// The binding and its description.
     fn binding(&self) -> Result<(routing::Binding, String), Failure> {
         let target = self.target.get().ok_or_else(|| Failure::new(Exit::Usage, "pass --queue or --exchange"))?;
-        let (source, key, arguments) =
-            (self.source.clone(), self.key.clone(), self.arguments.iter().cloned().collect());
+        let source = self.source.clone();
+        let key = self.key.clone();
+        let arguments = self.arguments.iter().cloned().collect();
         let what =
             format!("the binding from {source} to {} {} with the key {key:?}", target.kind().name(), target.name());
         Ok((routing::Binding { source, target, key, arguments }, what))

@@ -201,8 +201,11 @@ fn issue_server(
     };
     let entry = ServerEntry { address, alt_names };
     directory.issue_server(&name, &entry, args.lifetime.valid_for)?;
-    let (folder, config, address) = (directory.server_folder(&name), directory.server_config(&name), &entry.address);
-    let (folder, config) = (folder.display(), config.display());
+    let folder = directory.server_folder(&name);
+    let config = directory.server_config(&name);
+    let address = &entry.address;
+    let folder = folder.display();
+    let config = config.display();
     let next = match known {
         Some(known) if known.address == *address => {
             format!("Copy server.pem and server.key from {folder} to the server. It reloads them without a restart.")

@@ -77,7 +77,8 @@ async fn now(client: &Client) -> Result<Stamp, Error> {
 
 /// The messages per minute that each active client sends.
 async fn send_rates(client: &Client) -> Result<BTreeMap<Name, u64>, Error> {
-    let (mut rates, limit) = (BTreeMap::new(), limits::QUERY_RESULTS_MAX as u32);
+    let mut rates = BTreeMap::new();
+    let limit = limits::QUERY_RESULTS_MAX as u32;
     for offset in (0..=limits::OVERVIEW_OFFSET_MAX).step_by(limits::QUERY_RESULTS_MAX) {
         let query = OverviewQuery { offset, limit, ..OverviewQuery::new(Listing::Clients, Sort::Rate) };
         let page = client.overview(query).await?;
@@ -167,7 +168,8 @@ fn text(clients: &[ClientInfo], now: Time, rates: &BTreeMap<Name, u64>) -> Strin
                 false if sent_per_minute > 0 => "sending".to_owned(),
                 false => format!("seen {} ago", human_duration(Duration::from_millis(idle_ms))),
             };
-            let (backlog, bytes) = (grouped(row.backlog), human_size(row.backlog_bytes));
+            let backlog = grouped(row.backlog);
+            let bytes = human_size(row.backlog_bytes);
             let sent = per_second(sent_per_minute);
             [row.name.to_string(), row.server.to_string(), seen, backlog, bytes, row.producers.to_string(), sent]
         })

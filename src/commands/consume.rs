@@ -168,7 +168,8 @@ impl Peek {
     }
 
     async fn print_all(&self, client: &Client) -> Result<(), Failure> {
-        let (mut cursor, mut remaining) = (self.cursor.cursor(), self.count);
+        let mut cursor = self.cursor.cursor();
+        let mut remaining = self.count;
         loop {
             let page = client.peek(&self.name, cursor, u32::try_from(remaining).unwrap_or(u32::MAX)).await;
             let page = suggest_if_queue(client, &self.name, "queue peek", page).await;
@@ -263,7 +264,9 @@ impl<'a> MessageView<'a> {
             text.push_str(&format!("\n        dead-lettered from {origin} at {at} after {attempts}{cause}"));
         }
         for death in history.rerouted.iter().flat_map(|route| &route.deaths) {
-            let (queue, reason, times) = (&death.queue, death.reason.name(), counted(death.count, "time"));
+            let queue = &death.queue;
+            let reason = death.reason.name();
+            let times = counted(death.count, "time");
             text.push_str(&format!("\n        dead-lettered from queue {queue} {times} since {}: {reason}", death.at));
         }
         if let Some(error) = &history.last_error {

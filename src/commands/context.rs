@@ -221,10 +221,22 @@ fn set(flags: &ConnectArgs, name: &str, token_stdin: bool, unset: &[Setting]) ->
 
 fn remove(context: &mut contexts::Context, setting: Setting) {
     match setting {
-        Setting::Tls => (context.tls, context.ca, context.cert, context.key) = (false, None, None, None),
+        Setting::Tls => {
+            context.tls = false;
+            context.ca = None;
+            context.cert = None;
+            context.key = None;
+        }
         // Removing a file must not turn TLS off.
-        Setting::Ca => (context.tls, context.ca) = (context.uses_tls(), None),
-        Setting::Cert => (context.tls, context.cert, context.key) = (context.uses_tls(), None, None),
+        Setting::Ca => {
+            context.tls = context.uses_tls();
+            context.ca = None;
+        }
+        Setting::Cert => {
+            context.tls = context.uses_tls();
+            context.cert = None;
+            context.key = None;
+        }
         Setting::Token => context.forget_token(),
         Setting::Namespace => context.namespace = None,
         Setting::AllowPlaintext => context.allow_plaintext = false,

@@ -112,7 +112,8 @@ impl Command {
                 confirm.ask(format!("moving cursor {name} of {topic}"), effect).await?;
                 client.topic(topic).move_cursor(name, *to).await.context(target.cannot("move"))?;
                 output.print(&target.view(client).await?, |cursor| {
-                    let (offset, lag) = (next_offset(cursor), counted(cursor.lag, "message"));
+                    let offset = next_offset(cursor);
+                    let lag = counted(cursor.lag, "message");
                     format!("{action} cursor {name} {preposition} offset {offset} of {topic}; {lag} to read")
                 })
             }
@@ -142,7 +143,8 @@ impl Target {
 
 /// The unread messages that `cursor` passes over if it moves to `to`, if there are any.
 async fn skipped(client: &Client, topic: &Name, cursor: &CursorInfo, to: Start) -> Option<Loss> {
-    let (passed, lag) = (cursor.bookmark.after.0.saturating_add(cursor.missed), cursor.stats.ready);
+    let passed = cursor.bookmark.after.0.saturating_add(cursor.missed);
+    let lag = cursor.stats.ready;
     let after = match to {
         Start::Earliest => Some(0),
         Start::Latest => Some(u64::MAX),

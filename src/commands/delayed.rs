@@ -126,7 +126,8 @@ pub async fn count(client: &Client, to: &Address) -> Result<u64, Error> {
 
 /// Prints the first `count` delayed messages for `to`, or for any destination.
 pub async fn list(client: &Client, to: Option<Address>, count: u64, output: Output) -> Result<(), Failure> {
-    let (mut all, mut printed) = (client.scheduled(to), 0);
+    let mut all = client.scheduled(to);
+    let mut printed = 0;
     while let Some(found) = all.try_next().await.context("cannot list the delayed messages")? {
         if printed == count {
             output::print_stderr("more messages follow; raise --count to see them");

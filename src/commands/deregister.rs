@@ -34,7 +34,8 @@ struct Deregistered<'a> {
 
 impl Deregister {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
-        let (name, cannot) = (&self.name, format!("cannot deregister {}", self.name));
+        let name = &self.name;
+        let cannot = format!("cannot deregister {}", self.name);
         let deregister = async |client: &Client| {
             let loss = async {
                 let stats = client.inbox_info(name).await.context(&cannot)?.stats;

@@ -102,7 +102,8 @@ impl Exchange {
         let Command::Publish { exchange, routing_key, mandatory, message } = &self.command else {
             return connection.with_client(async |client| self.command.execute(client).await).await;
         };
-        let (args, to) = (message.clone().routed(exchange, routing_key), Recipients::Exchange(exchange.to_string()));
+        let args = message.clone().routed(exchange, routing_key);
+        let to = Recipients::Exchange(exchange.to_string());
         let sender = Sender { args: &args, to, mandatory: *mandatory, wait: WaitArgs::default() };
         sender.run(connection, &RelationArgs::default()).await
     }

@@ -124,7 +124,8 @@ impl Command {
         let fetch = async || client.inbox_info(name).await.context(format_args!("cannot read the inbox of {name}"));
         let mut info = fetch().await?;
         if let Self::Set { overflow, retain, retain_for, max_bytes, retry, confirm, .. } = self {
-            let (old, mut settings) = ((info.settings, info.retained), info.settings);
+            let old = (info.settings, info.retained);
+            let mut settings = info.settings;
             settings.overflow = overflow.map_or(settings.overflow, Into::into);
             settings.retain_messages = retain.unwrap_or(settings.retain_messages);
             if let Some(time) = retain_for {

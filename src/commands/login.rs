@@ -66,7 +66,8 @@ impl Login {
         }
         .context("cannot log in")?;
         let is_unchanged = previous.as_ref() == Some(&token);
-        (context.token, context.from_login) = (Some(token), self.user.is_some() || is_unchanged);
+        context.token = Some(token);
+        context.from_login = self.user.is_some() || is_unchanged;
         let is_current = Contexts::update(|contexts| {
             contexts.put(&name, context);
             Ok(contexts.current.as_ref() == Some(&name))
@@ -77,7 +78,8 @@ impl Login {
         {
             print_stderr(&format!("warning: cannot revoke the context's previous token: {}", failure.text));
         }
-        let (user, namespace) = (identity.user.as_deref().unwrap_or_default(), &identity.namespace);
+        let user = identity.user.as_deref().unwrap_or_default();
+        let namespace = &identity.namespace;
         let expires_at = expires_at.map(|at| at.to_string());
         let done = json!({ "user": user, "namespace": namespace, "context": name, "expires_at": expires_at });
         self.output.print(&done, |_| {
@@ -92,10 +94,12 @@ impl Login {
         let password = secrets::password(self.password_stdin, &format!("Password for {user}"))?;
         let mut settings = connection.settings(None);
         // A token belongs to the user's own namespace, whichever the context acts in.
-        (settings.credentials, settings.namespace) = (Some(Credentials::password(user, password)), None);
+        settings.credentials = Some(Credentials::password(user, password));
+        settings.namespace = None;
         let client = Client::connect_with(settings).await?;
         let created = async {
-            let (identity, expires_at) = (identify(&client).await?, self.expires.instant());
+            let identity = identify(&client).await?;
+            let expires_at = self.expires.instant();
             let user = identity.user.as_deref().unwrap_or_default();
             let token = client.access().create_token(user, TOKEN_DESCRIPTION, expires_at).await?;
             Ok((identity, token.secret, expires_at))
@@ -130,7 +134,8 @@ fn target(flags: &ConnectArgs, contexts: &Contexts) -> (String, Context) {
     let like_current = || {
         let flags = ConnectArgs { context: None, ..flags.clone() };
         let current = contexts.contexts.get(flags.context_name(contexts)?)?;
-        let (tls, Context { servers, ca, allow_plaintext, .. }) = (current.uses_tls(), current.clone());
+        let tls = current.uses_tls();
+        let Context { servers, ca, allow_plaintext, .. } = current.clone();
         Some(Context { servers, tls, ca, allow_plaintext, ..Context::default() })
     };
     (name.to_owned(), contexts.contexts.get(name).cloned().or_else(like_current).unwrap_or_default())
@@ -138,7 +143,8 @@ fn target(flags: &ConnectArgs, contexts: &Contexts) -> (String, Context) {
 
 /// Revokes `token` over a connection that uses it. Succeeds if it is gone already.
 async fn revoke(mut connection: Connection, token: &Secret) -> Result<(), Failure> {
-    (connection.security.token, connection.security.namespace) = (Some(Token::Fixed(token.clone())), None);
+    connection.security.token = Some(Token::Fixed(token.clone()));
+    connection.security.namespace = None;
     let revoked = async {
         let client = Client::connect_with(connection.settings(None)).await?;
         let revoked = client.access().revoke_token(hash_token(token).id()).await;

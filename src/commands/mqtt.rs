@@ -172,7 +172,8 @@ impl Retained {
                 output::print(&format!("{line}\n"))
             }
             Self::Delete { filter, confirm, output } => {
-                let (name, is_branch) = (mqtt_spelling(filter), filter.ends_with('>'));
+                let name = mqtt_spelling(filter);
+                let is_branch = filter.ends_with('>');
                 let cannot = format!("cannot delete the retained messages of {name}");
                 // Naming one topic is confirmation enough.
                 if is_branch {

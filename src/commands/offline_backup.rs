@@ -137,7 +137,8 @@ impl OfflineBackup<'_> {
         }
         let unfinished = PartialFile::create(encrypting(self.disk.clone(), self.keys.clone()), &self.name).await;
         let unfinished = unfinished.map_err(|error| file_failure(&error))?;
-        let (mut sources, mut disks) = (Vec::new(), BTreeSet::new());
+        let mut sources = Vec::new();
+        let mut disks = BTreeSet::new();
         let mut newest: Option<(usize, Recovered)> = None;
         for path in self.from {
             print_stderr(&format!("reading {}", path.display()));
@@ -169,7 +170,8 @@ impl OfflineBackup<'_> {
         };
         sources[selected].selected = true;
         let voters = recovered.state.voters();
-        let (term, complete) = (recovered.last.leader_id.term, recovered.state.is_majority(&disks));
+        let term = recovered.last.leader_id.term;
+        let complete = recovered.state.is_majority(&disks);
         let backup = self.write(recovered, unfinished).await?;
         let voters_present = voters.intersection(&disks).count();
         Ok(Saved { backup, term, voters: voters.len(), voters_present, complete, from: sources })
@@ -282,7 +284,9 @@ impl OfflineBackup<'_> {
     /// Writes the backup, verifies it by reading it back, and renames it into place.
     async fn write(&self, recovered: Recovered, unfinished: PartialFile) -> Result<BackupInfo, Failure> {
         let bar = progress_bar();
-        let (cluster, server, file) = (recovered.identity.cluster, recovered.identity.name.clone(), unfinished.file());
+        let cluster = recovered.identity.cluster;
+        let server = recovered.identity.name.clone();
+        let file = unfinished.file();
         let written = recovered.state.write(cluster, server, file.clone(), |bytes| bar.set_position(bytes)).await;
         written.map_err(|error| io_failure(&error))?;
         bar.finish_and_clear();
@@ -313,7 +317,8 @@ async fn recover_intact(
 ) -> Result<OfflineRecovery, StartError> {
     let mut settings = Settings::new(identity.name.clone(), "", Vec::new());
     // The overlay's WAL is barely written and then discarded, so it needs only small segments and no reserve.
-    (settings.segment_bytes, settings.disk_reserve_bytes) = (1 << 20, 0);
+    settings.segment_bytes = 1 << 20;
+    settings.disk_reserve_bytes = 0;
     let stored = RecoveredState::open(disk.clone(), &settings, directory.restore_info(), identity).await?;
     let RecoveredState { log, checkpoint, state_machine, .. } = stored;
     Ok(OfflineRecovery::open(disk, checkpoint, state_machine, log).await?)

@@ -119,7 +119,8 @@ impl Command {
     async fn execute(&self, client: &Client) -> Result<(), Failure> {
         let (Self::Show { output } | Self::Set { output, .. }) = self;
         if let Self::Set { changes, confirm, .. } = self {
-            let (changes, cannot) = (changes.given(), "cannot change the quotas");
+            let changes = changes.given();
+            let cannot = "cannot change the quotas";
             changes.iter().try_for_each(|change| change.check()).map_err(Error::Rejected).context(cannot)?;
             let loss = async { loss(client, &changes).await.context(cannot) };
             confirm
@@ -138,7 +139,8 @@ impl Command {
 /// What the retained topics and the drop-oldest queues and inboxes of the current namespace lose under the changes.
 async fn loss(client: &Client, changes: &[ClusterQuota]) -> Result<Loss, Error> {
     let old = client.admin().quotas().await?;
-    let (new, mut loss) = (old.with(changes), Loss::default());
+    let new = old.with(changes);
+    let mut loss = Loss::default();
     if new.inbox_bytes >= old.inbox_bytes && new.inbox_messages >= old.inbox_messages {
         return Ok(loss);
     }

@@ -44,7 +44,8 @@ impl Recover {
             Failure::new(Exit::Usage, text)
                 .hint("Run this on a server's machine, with that server's --data or --config.")
         })?;
-        let (token, path) = (new_token(), self.data.join(ADMIN_TOKEN_FILE));
+        let token = new_token();
+        let path = self.data.join(ADMIN_TOKEN_FILE);
         // The server may run as another user than this command, and the directory may belong to a third.
         files::replace_for_owner_of(&path, &format!("{}\n", hash_token(&token)), &self.data.join("manifest"))?;
         output::print(&format!("{}\n", token.expose()))?;

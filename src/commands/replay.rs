@@ -97,7 +97,8 @@ impl Replay {
     }
 
     async fn print_inbox(&self, client: &Client, mut page: InboxPage) -> Result<(), Failure> {
-        let (mut tail, mut is_empty) = (VecDeque::new(), true);
+        let mut tail = VecDeque::new();
+        let mut is_empty = true;
         loop {
             is_empty &= page.messages.is_empty();
             for message in page.messages {
@@ -111,7 +112,8 @@ impl Replay {
         }
         tail.iter().try_for_each(|message| self.print(message))?;
         if is_empty && !self.output.json {
-            let (name, (settings, _)) = (&self.name, client.inbox_settings(&self.name).await?);
+            let name = &self.name;
+            let (settings, _) = client.inbox_settings(&self.name).await?;
             let after = self.cursor.cursor().map_or(String::new(), |at| format!(" after offset {}", at.after));
             output::print_stderr(&match settings.retain_messages {
                 0 => format!(
@@ -143,11 +145,13 @@ fn keep_last(tail: &mut VecDeque<Delivery>, message: Delivery, count: u32) {
 /// read grows until it has enough.
 async fn last_of_topic(client: &Client, name: &Name, count: u32) -> Result<VecDeque<Delivery>, Error> {
     let topic = client.topic(name);
-    let (end, mut offsets) = (topic.read(Start::Latest).await?.end(), u64::from(count));
+    let end = topic.read(Start::Latest).await?.end();
+    let mut offsets = u64::from(count);
     loop {
         let first = end.0.saturating_sub(offsets) + 1;
         let mut reader = topic.read(Start::Offset(Offset(first))).await?;
-        let (mut tail, mut has_oldest) = (VecDeque::new(), first == 1);
+        let mut tail = VecDeque::new();
+        let mut has_oldest = first == 1;
         while !reader.is_caught_up() && reader.bookmark().after < end {
             match reader.next().await.ok_or(Error::Closed)?? {
                 TopicEvent::Message(message) => keep_last(&mut tail, message, count),

@@ -217,7 +217,8 @@ impl Reply {
             Exited::Terminated => unreachable!("nothing stops the program"),
         };
         let report = |what: &str| {
-            let (offset, attempt) = (request.offset, request.attempt());
+            let offset = request.offset;
+            let attempt = request.attempt();
             output::print_stderr(&format!("offset {offset}, attempt {attempt}: {}", output::printable(what)));
         };
         report(&what);

@@ -244,7 +244,8 @@ impl Create {
 
     fn payload(&self) -> Result<Bytes, Failure> {
         let Some(path) = &self.file else { return Ok(self.text.clone().unwrap_or_default().into()) };
-        let (mut payload, max) = (Vec::new(), limits::SCHEDULE_CONTENT_BYTES_MAX);
+        let mut payload = Vec::new();
+        let max = limits::SCHEDULE_CONTENT_BYTES_MAX;
         let read = files::open(path)?.take(max as u64 + 1).read_to_end(&mut payload);
         if read.map_err(|error| Failure::new(Exit::Failed, format!("cannot read {}: {error}", path.display())))? > max {
             let text = format!("{} has more than {max} bytes, the limit of a schedule's message", path.display());

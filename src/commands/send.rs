@@ -445,7 +445,8 @@ impl Sender<'_> {
     }
 
     fn text(&self, ack: PublishAck) -> String {
-        let (accepted, is_job) = (self.accepted(ack), matches!(self.to, Recipients::Queue(_) | Recipients::Job(_)));
+        let accepted = self.accepted(ack);
+        let is_job = matches!(self.to, Recipients::Queue(_) | Recipients::Job(_));
         let job = |joint| if is_job { format!("job {}{joint}", ack.id) } else { String::new() };
         let in_queue = || job(" in ") + &self.recipients_text();
         let place = if ack.merged {
@@ -501,7 +502,8 @@ impl Sender<'_> {
         let mut interrupt = Interrupt::new()?;
         let read = self.read_lines(producer, input, &mut counters, &mut interrupt).await;
         // Only outstanding publish acks remain, each bounded by `--timeout`. A further Ctrl-C stops waiting for them.
-        let (mut printed, mut is_waiting) = (Ok(()), true);
+        let mut printed = Ok(());
+        let mut is_waiting = true;
         while let Some(mut pending) = counters.in_flight.pop_front() {
             let received = match is_waiting {
                 true => interrupt.race(async { Ok((&mut pending).await) }).await.ok(),
@@ -592,7 +594,8 @@ impl Sender<'_> {
                 LineReport::Accepted { line, ack: self.accepted(ack) }
             }
             Err(error) => {
-                let (outcome, failure) = (Outcome::of(&error), self.rejection_failure(error));
+                let outcome = Outcome::of(&error);
+                let failure = self.rejection_failure(error);
                 let error = failure.text.clone();
                 // Report the first failure of each kind now, because the input may stay open indefinitely.
                 if let Some(first) = counters.outcomes.fail(line, outcome, failure) {

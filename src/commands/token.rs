@@ -104,8 +104,9 @@ impl Token {
                 let expires_at = expires.instant();
                 let created = access.create_token(user, description, expires_at).await;
                 let created = created.context(format_args!("cannot create a token for {user}"))?;
-                let (id, token, expires_at) =
-                    (created.id, created.secret.expose(), expires_at.map(|at| at.to_string()));
+                let id = created.id;
+                let token = created.secret.expose();
+                let expires_at = expires_at.map(|at| at.to_string());
                 if !output.json {
                     let expiry =
                         expires_at.as_ref().map_or("never expires".to_owned(), |at| format!("expires at {at}"));

@@ -88,7 +88,8 @@ impl Usage {
     }
 
     async fn execute(&self, client: &Client, lists_namespaces: bool) -> Result<(), Failure> {
-        let (output, cannot) = (Output { json: self.json }, "cannot read the usage");
+        let output = Output { json: self.json };
+        let cannot = "cannot read the usage";
         let mut accounts = client.accounts().await.context(cannot)?;
         accounts.retain(|account| self.user.is_none() || user_name(account) == self.user.as_ref());
         accounts.sort_by_key(|account| Reverse(account.usage.stored_bytes));
@@ -152,7 +153,8 @@ struct Report {
 
 impl Report {
     async fn read(client: &Client, accounts: Vec<AccountUsage>, lists_namespaces: bool) -> Result<Self, Error> {
-        let (total, access) = (client.usage().await?, client.access());
+        let total = client.usage().await?;
+        let access = client.access();
         let mut namespaces = if lists_namespaces { access.namespaces().await? } else { Vec::new() };
         namespaces.sort_by_key(|namespace| Reverse(namespace.stored_bytes));
         Ok(Self { namespace: access.identity().await?.namespace, total, accounts, namespaces })
@@ -182,7 +184,8 @@ impl Report {
 
     fn by_user(&self) -> String {
         let suspended = |account: &AccountUsage| account.suspended_objects + account.suspended_messages;
-        let (mut rows, mut rest) = (Vec::new(), self.total.stored_bytes);
+        let mut rows = Vec::new();
+        let mut rest = self.total.stored_bytes;
         for account in &self.accounts {
             if rows.len() < ACCOUNT_ROWS || suspended(account) > 0 {
                 let usage::Usage { stored_bytes, storage_limit, kinds } = &account.usage;
@@ -224,7 +227,8 @@ fn by_kind(holder: &str, usage: &usage::Usage) -> String {
     let row = |held: usage::ResourceUsage| {
         [held.kind.name().to_owned(), human_size(held.bytes), grouped(held.count), or_dash(held.limit, grouped)]
     };
-    let (mut rows, total): (Vec<_>, _) = (kinds.into_iter().map(row).collect(), human_size(usage.stored_bytes));
+    let mut rows: Vec<_> = kinds.into_iter().map(row).collect();
+    let total = human_size(usage.stored_bytes);
     rows.push(["total".to_owned(), total.clone(), String::new(), String::new()]);
     let limit = usage.storage_limit.map_or_else(String::new, |limit| format!(" of {}", human_size(limit)));
     let table = render([("KIND", Left), ("STORED", Right), ("COUNT", Right), ("MAX COUNT", Right)], &rows);
@@ -264,7 +268,8 @@ fn list(kind: Resource, objects: &[Owned<'_>], output: Output) -> Result<(), Fai
 impl Delete {
     /// Returns the number of objects that were deleted.
     async fn execute(&self, client: &Client, accounts: &[AccountUsage]) -> Result<u64, Failure> {
-        let (kind, mut removed) = (self.kind, 0);
+        let kind = self.kind;
+        let mut removed = 0;
         let cannot = |removed| match removed {
             0 => format!("cannot delete {}", kind.name()),
             _ => format!("deleted {}, but cannot delete the rest", amount(removed, kind)),

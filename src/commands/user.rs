@@ -265,7 +265,8 @@ async fn ends_with_user(client: &Client, name: &Name) -> Result<Option<String>, 
 
 /// Checks a new password early, so that `create` does not leave a user without it.
 fn check_length(password: String) -> Result<String, Failure> {
-    let (min, max) = (limits::PASSWORD_BYTES_MIN, limits::PASSWORD_BYTES_MAX);
+    let min = limits::PASSWORD_BYTES_MIN;
+    let max = limits::PASSWORD_BYTES_MAX;
     match (min..=max).contains(&password.len()) {
         true => Ok(password),
         false => Err(Failure::new(Exit::Usage, format!("a password must have {min} to {max} bytes"))),
@@ -286,7 +287,8 @@ async fn change_own_password(connection: &Connection, from_stdin: bool) -> Resul
         }
         None => (given.as_str(), secrets::new_password(false)?),
     };
-    let (new, login) = (check_length(new)?, format!("{}/{user}", identity.namespace));
+    let new = check_length(new)?;
+    let login = format!("{}/{user}", identity.namespace);
     let log_in = async |password: &str| {
         let mut settings = connection.settings(None);
         settings.credentials = Some(Credentials::password(&login, password));

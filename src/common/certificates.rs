@@ -59,7 +59,8 @@ impl Identity {
         let issuer = Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)?;
         let mut params = params(name, hosts, lifetime)?;
         // Servers compare this time with the deletion of an earlier user of the same name.
-        let (now, random) = (restante_runtime::unix_millis(), restante_runtime::rng().random::<u64>());
+        let now = restante_runtime::unix_millis();
+        let random = restante_runtime::rng().random::<u64>();
         params.serial_number = Some([TIMED_SERIAL_PREFIX, &now.to_be_bytes(), &random.to_be_bytes()].concat().into());
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
@@ -95,7 +96,8 @@ fn params(name: &str, hosts: Vec<String>, lifetime: Duration) -> Result<Certific
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
-    (params.not_before, params.not_after) = (now - BACKDATING, now + lifetime);
+    params.not_before = now - BACKDATING;
+    params.not_after = now + lifetime;
     Ok(params)
 }
 

@@ -75,7 +75,8 @@ pub fn host_of(address: &str) -> &str {
 
 /// Returns a server's certificate and key, if `ca` is the servers' CA in that server's folder.
 pub fn server_identity_beside(ca: &Path) -> Option<IdentityFiles> {
-    let (certificate, key) = (ca.with_file_name("server.pem"), ca.with_file_name("server.key"));
+    let certificate = ca.with_file_name("server.pem");
+    let key = ca.with_file_name("server.key");
     let exists = ca.ends_with(ca_file(CaKind::Server)) && certificate.exists() && key.exists();
     exists.then_some(IdentityFiles { certificate, key })
 }
@@ -193,7 +194,8 @@ impl ClusterDirectory {
 
     /// Creates a CA that signs from now on, and trusts it beside the previous ones.
     pub fn rotate_ca(&self, kind: CaKind) -> Result<(), Failure> {
-        let (ca, previous) = (Identity::new_ca(kind)?, files::read_text(&self.trusted(kind))?);
+        let ca = Identity::new_ca(kind)?;
+        let previous = files::read_text(&self.trusted(kind))?;
         self.set_trusted(kind, &format!("{}{previous}", ca.certificate))?;
         files::replace(&self.signer(kind), &ca.to_pem(), Access::Owner)
     }
@@ -297,7 +299,8 @@ fn quoted(text: &str) -> String {
 }
 
 fn write_identity(folder: &Path, stem: &str, identity: &Identity) -> Result<(PathBuf, PathBuf), Failure> {
-    let (certificate, key) = (folder.join(format!("{stem}.pem")), folder.join(format!("{stem}.key")));
+    let certificate = folder.join(format!("{stem}.pem"));
+    let key = folder.join(format!("{stem}.key"));
     files::check_case(folder)?;
     files::check_case(&key)?;
     files::replace(&key, &identity.key, Access::Owner)?;

@@ -130,7 +130,8 @@ impl ConnectArgs {
 
     /// The connection that `context` describes, with the timeouts of these flags.
     pub fn connection(&self, context: &Context) -> Result<Connection, Failure> {
-        let (servers, security) = (context.servers.clone(), Security::new(context)?);
+        let servers = context.servers.clone();
+        let security = Security::new(context)?;
         Ok(Connection {
             servers,
             security,
@@ -184,7 +185,8 @@ impl Security {
                 .map(|token| secrets::token(token.expose(), "the context's `token`").map(Token::Fixed))
                 .transpose()?,
         };
-        let (namespace, allow_plaintext) = (context.namespace.clone(), context.allow_plaintext);
+        let namespace = context.namespace.clone();
+        let allow_plaintext = context.allow_plaintext;
         Ok(Self { tls: context.uses_tls().then_some(tls), token, namespace, allow_plaintext })
     }
 

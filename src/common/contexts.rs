@@ -46,7 +46,9 @@ impl Context {
     }
 
     pub fn forget_token(&mut self) {
-        (self.token, self.from_login, self.token_file) = (None, false, None);
+        self.token = None;
+        self.from_login = false;
+        self.token_file = None;
     }
 
     /// Makes the paths absolute, so that they stay valid in another file or working directory.

@@ -112,7 +112,8 @@ pub fn make_private(directory: &Path) {
 fn restrict(path: &Path) -> bool {
     const STICKY: u32 = 0o1000;
     let Ok(metadata) = path.metadata() else { return true };
-    let (mode, is_own) = (metadata.mode(), metadata.uid() == rustix::process::geteuid().as_raw());
+    let mode = metadata.mode();
+    let is_own = metadata.uid() == rustix::process::geteuid().as_raw();
     let is_closed = mode & 0o077 == 0
         || (is_own
             && mode & STICKY == 0

@@ -99,7 +99,8 @@ impl LineOutcomes {
             group.ranges.push((line, line));
         } else {
             print_stderr(&group.list(outcome));
-            (group.ranges, group.is_continued) = (vec![(line, line)], true);
+            group.ranges = vec![(line, line)];
+            group.is_continued = true;
         }
         (group.count == 1).then_some(&group.first_failure)
     }

@@ -172,7 +172,8 @@ impl RetryArgs {
 /// Formats the retry policy of a queue or an inbox.
 pub fn retry_text(policy: &RetryPolicy, dead_letter_queue: &Name) -> String {
     let attempts = policy.max_attempts.map_or("unlimited attempts".to_owned(), |max| counted(max.into(), "attempt"));
-    let (first, longest) = (exact_duration(policy.backoff_ms), exact_duration(policy.max_backoff_ms));
+    let first = exact_duration(policy.backoff_ms);
+    let longest = exact_duration(policy.max_backoff_ms);
     let jitter = policy.jitter_percent;
     format!(
         "{attempts}, backoff from {first} to {longest} with {jitter}% jitter, dead-letter queue {dead_letter_queue}"

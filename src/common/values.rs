@@ -36,7 +36,8 @@ impl FromStr for ClusterList {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         let mut servers = Vec::new();
-        let (mut names, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+        let mut names = BTreeSet::new();
+        let mut addresses = BTreeSet::new();
         for part in text.split(',') {
             let ServerAddress { name, address } = server(part)?;
             if !names.insert(name.clone()) {
@@ -127,7 +128,8 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 /// Parses a range of durations, such as `150ms..300ms`.
 pub fn duration_range(text: &str) -> Result<(Duration, Duration), String> {
     let (from, to) = text.split_once("..").ok_or("expected MIN..MAX, e.g. 150ms..300ms")?;
-    let (from, to) = (duration(from.trim())?, duration(to.trim())?);
+    let from = duration(from.trim())?;
+    let to = duration(to.trim())?;
     if from < to { Ok((from, to)) } else { Err("MAX must be longer than MIN".to_owned()) }
 }
 

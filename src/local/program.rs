@@ -115,7 +115,9 @@ impl Program {
     pub async fn run(&self, input: Input<'_>, stop: impl Future) -> Result<Exited, Failure> {
         let cannot_start = |error| Failure::new(Exit::Failed, format!("cannot start {}: {error}", self.path.display()));
         let mut running = Running(self.command(input).spawn().map_err(cannot_start)?);
-        let (mut groups, mut stdout, mut stderr) = (Groups::new(running.group()), Vec::new(), Vec::new());
+        let mut groups = Groups::new(running.group());
+        let mut stdout = Vec::new();
+        let mut stderr = Vec::new();
         let ended = {
             let mut finishing = pin!(running.finish(input, &mut stdout, &mut stderr));
             let timeout = async {

@@ -64,7 +64,8 @@ impl Servers {
         let addresses: Vec<_> = self.all.iter().map(address).collect();
         let (directory, token) = ClusterDirectory::create(path, &addresses, &[], CERTIFICATE_LIFETIME)?;
         self.security.tls = Some(ClientTls::new().ca_file(directory.trusted(CaKind::Server)));
-        (self.security.token, self.directory) = (Some(Token::Fixed(token)), Some(directory));
+        self.security.token = Some(Token::Fixed(token));
+        self.directory = Some(directory);
         Ok(())
     }
 

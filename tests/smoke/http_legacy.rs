@@ -123,7 +123,9 @@ fn legacy_routes_keep_their_responses() {
 fn clients_of_a_killed_server_are_reassigned_without_loss() {
     let mut cluster = ready_cluster(&[]);
     let leader = cluster.wait_for_leader();
-    let (dead, here, there) = ((leader + 1) % 3, leader, (leader + 2) % 3);
+    let dead = (leader + 1) % 3;
+    let here = leader;
+    let there = (leader + 2) % 3;
     let server = |cluster: &Cluster, name: &str| {
         let rows = cluster.run(&["clients", "--json"]).json();
         let rows = rows.as_array().cloned().or_else(|| rows["clients"].as_array().cloned()).expect("rows");

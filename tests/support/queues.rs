@@ -19,7 +19,8 @@ pub async fn next_job(consumer: &mut QueueConsumer) -> Job {
 /// Consumes and acks the messages that a queue holds now, and returns their payloads.
 pub async fn drain(queue: &Queue) -> Vec<String> {
     let held = queue.info().await.expect("the queue exists").stats.held();
-    let (mut consumer, mut payloads) = (queue.consume(1024).await.expect("consume"), Vec::new());
+    let mut consumer = queue.consume(1024).await.expect("consume");
+    let mut payloads = Vec::new();
     for _ in 0..held {
         let job = next_job(&mut consumer).await;
         payloads.push(text(&job).to_owned());

@@ -233,7 +233,8 @@ impl Traffic {
     /// Waits for `messages` more publish acks and deliveries.
     #[track_caller]
     pub fn wait_for_progress(&self, messages: u64) {
-        let (accepted, delivered) = (self.accepted() + messages, self.delivered() + messages);
+        let accepted = self.accepted() + messages;
+        let delivered = self.delivered() + messages;
         super::wait_for("acks and deliveries", || {
             assert!(!self.sending.iter().any(JoinHandle::is_finished), "a sender has ended");
             assert!(!self.receiving.iter().any(JoinHandle::is_finished), "a recipient has ended");
@@ -359,7 +360,8 @@ async fn receive(plan: Arc<Plan>, control: Arc<Control>, me: u64, mut consumer: 
         };
         let delivery = next.expect("consumer is attached").expect("a delivery");
         let from = delivery.from.as_str()[1..].parse().expect("a sender of ours");
-        let (sequence, offset) = (delivery.sequence.0, delivery.offset.0);
+        let sequence = delivery.sequence.0;
+        let offset = delivery.offset.0;
         assert_eq!(plan.recipient_of(from, sequence), me, "{delivery:?} went to the wrong one");
         assert!(delivery.payload == plan.payload_of(from, sequence), "sequence {sequence} of s{from} was altered");
         consumer.ack_up_to(delivery.offset);

@@ -174,7 +174,9 @@ async fn receive(
         if socket.read_buf(&mut buffer).await? == 0 {
             return Ok(());
         }
-        let (from, mut counts, mut unread) = (position, Counts::default(), &buffer[..]);
+        let from = position;
+        let mut counts = Counts::default();
+        let mut unread = &buffer[..];
         while let Some((first_byte, body)) = next_packet(&mut unread) {
             ensure!(first_byte == PUBLISH, "expected a PUBLISH at QoS 0, but the first byte is {first_byte:#04x}");
             match body.strip_prefix(&topic[..]).and_then(|payload| payloads.read(payload)) {

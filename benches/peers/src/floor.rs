@@ -68,7 +68,8 @@ pub fn run(options: &Options) -> Result<Value> {
     std::fs::create_dir(&data)?;
     let logs = (0..SERVERS).map(|index| preallocate(&format!("{data}/{index}.wal"), load.total));
     let logs = logs.collect::<io::Result<Vec<_>>>().context("cannot preallocate the logs")?;
-    let (producer, consumer) = (connect()?, connect()?);
+    let producer = connect()?;
+    let consumer = connect()?;
     let followers = [connect()?, connect()?];
 
     let meter = Meter::begin(&[]);
@@ -77,7 +78,8 @@ pub fn run(options: &Options) -> Result<Value> {
         let (to_log, log_queue) = mpsc::channel();
         let (to_consumer, delivery_queue) = mpsc::channel();
         for (index, (leader_end, follower_end)) in (1..).zip(&followers) {
-            let (log, synced) = (&logs[index], synced.clone());
+            let log = &logs[index];
+            let synced = synced.clone();
             scope.spawn(move || follow(follower_end, log));
             scope.spawn(move || forward_acks(leader_end, index, synced));
         }
@@ -159,7 +161,8 @@ fn produce(mut socket: &TcpStream, load: &Load) -> io::Result<(Instant, Instant,
     let mut acks = BufReader::new(socket);
     let bytes = vec![7; load.write_max as usize];
     let mut latency = Latency::default();
-    let (mut sent, mut acked) = (0, 0);
+    let mut sent = 0;
+    let mut acked = 0;
     let start = Instant::now();
     let mut last_write = start;
     while acked < load.total {
@@ -232,7 +235,8 @@ fn commit(
 ) -> Result<()> {
     let mut chunks = chunks.iter().peekable();
     let mut ends = [0; SERVERS];
-    let (mut committed, mut delivered) = (0, 0);
+    let mut committed = 0;
+    let mut delivered = 0;
     loop {
         let (index, end) = synced.recv()?;
         ends[index] = end;

@@ -61,7 +61,8 @@ async fn measure(options: &Options) -> Result<Value> {
         if let Some(fanout) = options.fanout {
             return fanout::run(&*broker, &options.plan, fanout).await;
         }
-        let (target, mut cluster) = (retrying::wrap(broker.clone(), options.workload), &*broker);
+        let target = retrying::wrap(broker.clone(), options.workload);
+        let mut cluster = &*broker;
         Bench::new(options.workload, &options.plan, &*target, &mut cluster, Default::default()).run().await
     };
     let result = tokio::time::timeout(limit, run).await;

@@ -87,13 +87,18 @@ impl Options {
                 "--tcp-nodelay" => tcp_nodelay = Some(value()?.parse().context("--tcp-nodelay needs true or false")?),
                 "--smoke" if is_fanout => plan.messages = Some(200),
                 "--smoke" if workload == Workload::W2 => plan.messages = Some(100),
-                "--smoke" => (plan.messages, plan.rate) = (Some(6400), 200),
+                "--smoke" => {
+                    plan.messages = Some(6400);
+                    plan.rate = 200;
+                }
                 _ => bail!("unknown option {flag:?}"),
             }
         }
         anyhow::ensure!(plan.payload_bytes >= 16, "--payload-bytes must be at least 16");
         if let Some(messages) = plan.messages {
-            (plan.singles, plan.backlog, plan.deep_backlog) = (messages, messages, messages);
+            plan.singles = messages;
+            plan.backlog = messages;
+            plan.deep_backlog = messages;
         }
         Ok(Self { target, workload, fanout: is_fanout.then_some(fanout), plan, memory_limit, tcp_nodelay })
     }

@@ -49,7 +49,10 @@ fn client_settings(servers: Vec<String>, settings: &Bound<'_, PyAny>) -> PyResul
                 settings.cluster = Some(ClusterId(id.map_err(|_| Failure::invalid("a cluster id is hexadecimal"))?));
             }
             "agent" => settings.agent = value.extract()?,
-            "timeout" => (settings.timeout, settings.extends_default_timeout) = (duration(value)?, false),
+            "timeout" => {
+                settings.timeout = duration(value)?;
+                settings.extends_default_timeout = false;
+            }
             "send_timeout" => settings.send_timeout = Some(duration(value)?),
             "heartbeat_timeout" => settings.heartbeat_timeout = duration(value)?,
             "connect_timeout" => settings.connect_timeout = duration(value)?,
@@ -79,7 +82,9 @@ argument!(Credentials, |object| {
 
 // Python's `Tls`, in which `bytes` are PEM text and anything else is a path.
 argument!(ClientTls, |object| {
-    let (ca, cert, key) = (object.getattr("ca")?, object.getattr("cert")?, object.getattr("key")?);
+    let ca = object.getattr("ca")?;
+    let cert = object.getattr("cert")?;
+    let key = object.getattr("key")?;
     let mut tls = ClientTls::new();
     if ca.is_instance_of::<PyBytes>() {
         tls = tls.ca_pem(ca.extract::<&[u8]>()?);
@@ -152,7 +157,8 @@ impl Client {
         F: Future<Output = Result<T, Failure>> + Send + 'static,
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        let (engine, connection) = (self.0.engine(), self.0.with(Arc::clone)?);
+        let engine = self.0.engine();
+        let connection = self.0.with(Arc::clone)?;
         Ok(Operation::new(engine, async move { start(engine, connection.client().await?).await }))
     }
 
@@ -311,7 +317,8 @@ impl Client {
 
     /// Returns a stream of the number of bytes written so far, and then the summary. Dropping it removes the file.
     fn save_backup(&self, directory: PathBuf, file: String) -> PyResult<Stream> {
-        let (connection, disk) = (self.0.with(Arc::clone)?, Arc::new(RealDisk::new(directory)?));
+        let connection = self.0.with(Arc::clone)?;
+        let disk = Arc::new(RealDisk::new(directory)?);
         let (progress, written) = mpsc::unbounded();
         let saved = async move {
             let admin = connection.client().await?.admin();

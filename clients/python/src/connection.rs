@@ -33,7 +33,8 @@ enum State {
 impl Connection {
     pub fn new(settings: ClientSettings) -> Arc<Self> {
         let (announcer, announced) = oneshot::channel();
-        let (state, announcer) = (Mutex::new(State::Idle), Mutex::new(Some(announcer)));
+        let state = Mutex::new(State::Idle);
+        let announcer = Mutex::new(Some(announcer));
         Arc::new(Self { settings, state, announcer, announced: announced.shared() })
     }
 

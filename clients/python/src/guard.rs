@@ -62,7 +62,8 @@ impl Guard {
             if self.channel.as_ref().is_some_and(|channel| matches!(channel.try_read(&mut [0]), Ok(1))) {
                 return false;
             }
-            let (silence, overdue) = (self.runs.count_silence(), self.runs.most_overdue());
+            let silence = self.runs.count_silence();
+            let overdue = self.runs.most_overdue();
             if silence >= self.limit && (overdue >= self.limit || self.is_orphan()) {
                 return true;
             }

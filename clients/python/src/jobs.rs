@@ -47,7 +47,8 @@ argument!(JobAction, |object| match object.extract::<String>()?.as_str() {
 /// Takes a step for each item, which has whether more follow, and the numbers of changed and skipped jobs so far.
 pub fn steps(engine: &'static Engine, action: BulkAction) -> Stream {
     let steps = stream::unfold(action, async |mut action| {
-        let (stepped, progress) = (action.step().await, action.progress());
+        let stepped = action.step().await;
+        let progress = action.progress();
         Some((stepped.map(|more| (more, progress.changed, progress.skipped)).map_err(Failure::from), action))
     });
     Stream::new(engine, steps)

@@ -56,7 +56,8 @@ impl<T: Send + 'static> Source<T> {
         E: Into<Failure>,
         V: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        let (engine, state) = (self.0.engine(), self.0.with(Arc::clone)?);
+        let engine = self.0.engine();
+        let state = self.0.with(Arc::clone)?;
         Ok(Operation::new(engine, async move {
             let waker = Waker::from(Arc::clone(&state.changed));
             loop {

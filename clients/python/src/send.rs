@@ -184,7 +184,8 @@ impl Requester {
 #[pymethods]
 impl Requester {
     fn request(&self, to: Arg<Recipients>, message: Arg<rust::Message>, timeout: Arg<Duration>) -> PyResult<Operation> {
-        let (engine, pool) = (self.0.engine(), self.0.with(Arc::clone)?);
+        let engine = self.0.engine();
+        let pool = self.0.with(Arc::clone)?;
         Ok(Operation::new(engine, async move {
             let started = restante_runtime::now();
             let idle = pool.idle.lock().as_mut().ok_or_else(|| Failure::closed("requester"))?.pop();

@@ -35,7 +35,9 @@ impl<'py> IntoPyObject<'py> for Ack {
 
     fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
         let PublishAck { id, duplicate, sequence, offset, retained, inboxes, skipped_full, scheduled, .. } = self.0;
-        let (merged, replaced, waiting) = (self.0.merged, self.0.replaced.map(|id| id.0), self.0.waiting);
+        let merged = self.0.merged;
+        let replaced = self.0.replaced.map(|id| id.0);
+        let waiting = self.0.waiting;
         (id.0, duplicate, sequence.0, offset.0, retained, inboxes, skipped_full, scheduled, merged, replaced, waiting)
             .into_pyobject(py)
     }

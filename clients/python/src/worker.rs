@@ -122,7 +122,8 @@ impl Worker {
     #[pyo3(signature = (supervisor, limit, status, fd=None))]
     fn guard(&self, supervisor: u32, limit: Arg<Duration>, status: i32, fd: Option<i32>) -> PyResult<()> {
         self.0.with(|handles| {
-            let (Handles { worker, runs, .. }, channel) = (handles.clone(), fd.map(guard::channel).transpose()?);
+            let Handles { worker, runs, .. } = handles.clone();
+            let channel = fd.map(guard::channel).transpose()?;
             tokio::spawn(Guard { worker, runs, supervisor, channel, limit: limit.0, status }.run());
             Ok(())
         })?

@@ -116,7 +116,8 @@ pub struct Decoded<'a> {
 /// A failure that closes the connection, if the frame is malformed or too large.
 pub fn decode(input: &[u8], frame_max: u32) -> Result<Option<Decoded<'_>>, Failure> {
     let Some((&[kind, high, low, ref size @ ..], rest)) = input.split_first_chunk::<7>() else { return Ok(None) };
-    let (channel, size) = (u16::from_be_bytes([high, low]), u32::from_be_bytes(*size));
+    let channel = u16::from_be_bytes([high, low]);
+    let size = u32::from_be_bytes(*size);
     // Some clients apply the limit to the payload alone, which RabbitMQ tolerates.
     if size > frame_max {
         return Err(Failure::new(
@@ -381,7 +382,8 @@ mod tests {
     /// rabbitmq-client 5.0.8, recorded against RabbitMQ 4.2.5, chooses frames of 8 KiB.
     #[test]
     fn bodies_are_split_at_the_frame_size() {
-        let (mut output, mut sizes) = (Encoder::new(8192), Vec::new());
+        let mut output = Encoder::new(8192);
+        let mut sizes = Vec::new();
         output.content(1, &[0, 0], &[0; 8185]);
         while let Some(decoded) = decode(&output.bytes[sizes.iter().sum::<usize>()..], 8192).unwrap() {
             sizes.push(decoded.bytes);

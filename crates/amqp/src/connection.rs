@@ -36,7 +36,8 @@ const IDLE_DELAY: Duration = Duration::from_secs(1);
 /// A failure concerns only this client, so it is logged and not returned.
 pub async fn serve(broker: &Broker, prefix: Bytes, connection: Connection) {
     let Connection { reader, writer, peer, tls } = connection;
-    let (mut input, mut output) = (Input::new(reader, &prefix), Output::new(writer));
+    let mut input = Input::new(reader, &prefix);
+    let mut output = Output::new(writer);
     drop(prefix);
     // Boxed, so that connections do not pay for the size of futures that they no longer or not yet need.
     let accepted = match Box::pin(handshake::accept(broker, &mut input, &mut output, &peer, tls)).await {
@@ -134,12 +135,14 @@ impl<'a> Driver<'a> {
 
     /// Serves the connection until it has ended, and has committed what it can.
     async fn run(mut self, input: &mut Input, output: &mut Output) {
-        let (broker, pipeline) = (self.accepted.caller.broker(), self.accepted.connection.pipeline());
+        let broker = self.accepted.caller.broker();
+        let pipeline = self.accepted.connection.pipeline();
         let mut counted = broker.metrics().amqp.count_connection();
         let mut fires_at = runtime::now() + IDLE_DELAY;
         let mut timer = pin!(runtime::sleep_until(fires_at));
         loop {
-            let (now, share) = (runtime::now(), pipeline.input_share());
+            let now = runtime::now();
+            let share = pipeline.input_share();
             if self.is_output_broken {
                 self.session.output().clear();
             }
@@ -174,7 +177,8 @@ impl<'a> Driver<'a> {
                 Some((channel, answered)) = self.calls.next() => self.on_answered(channel, answered),
                 () = self.input_permit.granted() => self.last_heard = runtime::now(),
                 written = output.write(self.session.output()), if writes => {
-                    (self.last_written, self.is_output_broken) = (runtime::now(), written.is_err());
+                    self.last_written = runtime::now();
+                    self.is_output_broken = written.is_err();
                     self.shrink_at = Some(self.last_written + IDLE_DELAY);
                     // The client's heartbeats are not read while its input is held back.
                     if !reads {
@@ -182,7 +186,8 @@ impl<'a> Driver<'a> {
                     }
                 }
                 is_open = input.read(), if reads => {
-                    (self.last_heard, self.is_input_closed) = (runtime::now(), !is_open);
+                    self.last_heard = runtime::now();
+                    self.is_input_closed = !is_open;
                     self.shrink_at = Some(self.last_heard + IDLE_DELAY);
                     if !is_open {
                         self.session.end(Ending::Lost);
@@ -292,7 +297,8 @@ impl<'a> Driver<'a> {
         {
             return false;
         }
-        let (outcomes, allowance) = (self.session.outcomes(), self.accepted.caller.broker().request_allowance());
+        let outcomes = self.session.outcomes();
+        let allowance = self.accepted.caller.broker().request_allowance();
         self.drain.take_if(|(_, before)| *before != outcomes);
         self.drain.get_or_insert((now + DRAIN_TIMEOUT + allowance, outcomes)).0 <= now
     }

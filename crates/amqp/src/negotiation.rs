@@ -54,7 +54,8 @@ pub(crate) fn start(has_certificate: bool) -> Start {
 
 /// The user name and the credentials of a client. With `EXTERNAL` it has neither.
 pub(crate) fn login(hello: &StartOk) -> Result<(String, Option<Credentials>), Failure> {
-    let (mechanism, response) = (hello.mechanism.as_str(), hello.response.as_bytes());
+    let mechanism = hello.mechanism.as_str();
+    let response = hello.response.as_bytes();
     let given = match mechanism {
         "EXTERNAL" => return Ok((String::new(), None)),
         "PLAIN" => {

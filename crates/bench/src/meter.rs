@@ -56,7 +56,8 @@ struct Machine {
 impl Meter {
     /// Starts measuring. `servers` are process ids.
     pub fn begin(servers: &[u32]) -> Self {
-        let (peak_kib, stopped) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+        let peak_kib = Arc::new(AtomicU64::new(0));
+        let stopped = Arc::new(AtomicBool::new(false));
         let watched = (servers.to_vec(), Arc::clone(&peak_kib), Arc::clone(&stopped));
         if !servers.is_empty() {
             drop(runtime::spawn(async move {

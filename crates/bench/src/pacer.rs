@@ -30,9 +30,11 @@ fn run(clock: Clock, rate: u64, seconds: u64, senders: &[UnboundedSender<u64>]) 
     let _ = rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1000));
     let start = clock.now() + START_DELAY_NS;
     let due = |message: u64| start + (u128::from(message) * 1_000_000_000 / u128::from(rate)) as u64;
-    let (mut message, all) = (0, rate * seconds);
+    let mut message = 0;
+    let all = rate * seconds;
     while message < all {
-        let (now, next) = (clock.now(), due(message));
+        let now = clock.now();
+        let next = due(message);
         if next > now {
             #[expect(clippy::disallowed_methods, reason = "runs on the pacer's own thread")]
             std::thread::sleep(Duration::from_nanos((next - now).max(if rate > 10_000 { MIN_SLEEP_NS } else { 0 })));

@@ -72,7 +72,8 @@ impl PayloadGenerator {
         for sequence in first.sequence..first.sequence + count {
             self.put(Id { sequence, ..first }, due, &mut all);
         }
-        let (mut all, bytes) = (Bytes::from(all), self.payload_bytes);
+        let mut all = Bytes::from(all);
+        let bytes = self.payload_bytes;
         (0..count).map(move |_| all.split_to(bytes))
     }
 

@@ -167,7 +167,8 @@ fn field(result: &Value, path: &str) -> Option<f64> {
 
 fn spread(mut values: Vec<f64>) -> Option<[f64; 3]> {
     values.sort_by(f64::total_cmp);
-    let (least, most) = (*values.first()?, *values.last()?);
+    let least = *values.first()?;
+    let most = *values.last()?;
     let middle = values.len() / 2;
     let median = if values.len() % 2 == 1 { values[middle] } else { f64::midpoint(values[middle - 1], values[middle]) };
     Some([median, least, most])

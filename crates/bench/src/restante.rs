@@ -134,7 +134,8 @@ impl Restante {
     /// which can take longer than a request's timeout.
     async fn shared(&self, turn: usize) -> Result<&Client> {
         let connect = || async {
-            let (client, deadline) = (self.connect(turn).await?, runtime::now() + RESTART_TIMEOUT);
+            let client = self.connect(turn).await?;
+            let deadline = runtime::now() + RESTART_TIMEOUT;
             while let Err(error) = client.query(Query::Queues { after: None, limit: 1 }).await {
                 let is_starting = matches!(error, client::Error::TimedOut { .. } | client::Error::Unreachable { .. });
                 if !(is_starting && self.workload.kills()) || runtime::now() >= deadline {
@@ -216,9 +217,12 @@ impl Target for Restante {
     }
 
     async fn producer(&self, index: usize) -> Result<Box<dyn Producer>> {
-        let (client, name) = (self.connect(index).await?, unique_names("s", index..index + 1)?.remove(0));
+        let client = self.connect(index).await?;
+        let name = unique_names("s", index..index + 1)?.remove(0);
         self.register(&client, &name).await?;
-        let (producer, workload, plan) = (client.open_producer(&name).await?, self.workload, self.plan.clone());
+        let producer = client.open_producer(&name).await?;
+        let workload = self.workload;
+        let plan = self.plan.clone();
         Ok(Box::new(RestanteProducer { client, producer, workload, plan, index: index as u64, sent: 0 }))
     }
 
@@ -275,7 +279,8 @@ impl Target for Restante {
         Ok(match (Kind::of(self.workload), inboxes) {
             (Kind::Queue, [queue]) => client.queue(queue).info().await?.stats.held(),
             _ => {
-                let (rows, names) = (client.clients().await?, inboxes.iter().collect::<BTreeSet<_>>());
+                let rows = client.clients().await?;
+                let names = inboxes.iter().collect::<BTreeSet<_>>();
                 rows.iter().filter(|row| names.contains(&row.name)).map(|row| row.backlog).sum()
             }
         })
@@ -317,7 +322,8 @@ struct RestanteProducer {
 impl RestanteProducer {
     /// Gives the next message the options of its workload.
     fn message(&self, payload: Bytes) -> Message {
-        let (mut message, keys) = (Message::new(payload), self.plan.keys_per_sender());
+        let mut message = Message::new(payload);
+        let keys = self.plan.keys_per_sender();
         match self.workload {
             Workload::W7 if keys > 0 => message.key((self.index * keys + self.sent % keys).to_string()),
             Workload::BlockedKey => message.key("first"),

@@ -176,7 +176,8 @@ impl Sender {
             open &= self.sent.sent < limit && now < until;
             if open && in_flight.len() < batches {
                 let (recipient, name, sequence) = self.route.of(self.sent.sent);
-                let (first, count) = (Id { sender: self.index as u16, sequence }, size.min(limit - self.sent.sent));
+                let first = Id { sender: self.index as u16, sequence };
+                let count = size.min(limit - self.sent.sent);
                 match self.producer.send_batch(name, self.common.generator.payloads(first, count, now).collect()).await
                 {
                     Ok(acks) => {
@@ -257,7 +258,8 @@ impl Sender {
 
     /// Records `first` and every other publish ack that is ready, so that the client can write the next sends together.
     fn record_acks(&mut self, first: (Ticket, Result<()>)) {
-        let (now, mut accepted) = (self.common.clock.now(), 0);
+        let now = self.common.clock.now();
+        let mut accepted = 0;
         let ready = std::iter::from_fn(|| self.in_flight.next().now_or_never().flatten());
         for (Ticket { recipient, sequence, due }, result) in std::iter::once(first).chain(ready) {
             match result {

@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn descriptions_hold_no_hashes() {
-        let (user, hash) = (Name::new("alice").unwrap(), TokenHash([0xab; 32]));
+        let user = Name::new("alice").unwrap();
+        let hash = TokenHash([0xab; 32]);
         let password = AccessChange::SetPasswordHash { user: user.clone(), hash: Some("$argon2id$".to_owned()) };
         assert_eq!(describe(&password), "set the password of user alice");
         let kind = TokenKind::Api { user, description: String::new() };

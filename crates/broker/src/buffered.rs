@@ -68,7 +68,8 @@ impl Input {
     /// Frees the memory of a past burst.
     pub fn shrink(&mut self) {
         if self.bytes.len() < READ_BYTES.0 {
-            (self.bytes, self.read_bytes) = (self.bytes[..].into(), READ_BYTES.0);
+            self.bytes = self.bytes[..].into();
+            self.read_bytes = READ_BYTES.0;
         }
     }
 }

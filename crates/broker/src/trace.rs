@@ -64,7 +64,8 @@ pub(crate) fn delivered(to: Id, runs: &[PendingRun]) {
         return;
     }
     for delivery in runs.iter().flat_map(|run| run.deliveries.iter()) {
-        let (send, offset) = (SendId(delivery.producer, delivery.sequence), delivery.offset);
+        let send = SendId(delivery.producer, delivery.sequence);
+        let offset = delivery.offset;
         tracing::debug!(%send, %to, %offset, from = %delivery.from, "delivered to the consumer");
     }
 }

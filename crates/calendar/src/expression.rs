@@ -63,7 +63,8 @@ impl Expression {
         let mut date = Offset::UTC.to_datetime(jiff::Timestamp::from_second(from).ok()?).date();
         let mut midnight = from - from.rem_euclid(DAY_SECONDS);
         while midnight < until {
-            let (month, day) = (date.month() as u32, date.day() as u32);
+            let month = date.month() as u32;
+            let day = date.day() as u32;
             if self.pattern.month_match(month).ok()? {
                 let weekday = Weekday::from_days_from_sunday(date.weekday().to_sunday_zero_offset() as u32);
                 if self.pattern.day_match(date.year().into(), month, day, weekday).ok()?
@@ -75,7 +76,8 @@ impl Expression {
                 midnight += i64::from(date.days_in_month() - date.day()) * DAY_SECONDS;
                 date = date.last_of_month();
             }
-            (date, midnight) = (date.tomorrow().ok()?, midnight + DAY_SECONDS);
+            date = date.tomorrow().ok()?;
+            midnight += DAY_SECONDS;
         }
         None
     }
@@ -84,7 +86,9 @@ impl Expression {
     fn first_time_of_day(&self, from: u32) -> Option<u32> {
         // A value past the field's end is an error, which means that there is no match.
         let next = |field, value| self.pattern.find_match_in_component(value, field, Direction::Forward).ok().flatten();
-        let (hour, minute, second) = (from / 3600, from / 60 % 60, from % 60);
+        let hour = from / 3600;
+        let minute = from / 60 % 60;
+        let second = from % 60;
         let in_hour = next(TimeComponent::Hour, hour) == Some(hour);
         let in_minute = in_hour && next(TimeComponent::Minute, minute) == Some(minute);
         let (hour, minute, second) = if in_minute && let Some(second) = next(TimeComponent::Second, second) {

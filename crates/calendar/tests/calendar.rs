@@ -51,7 +51,8 @@ fn zone(name: &str) -> TimeZone {
 #[track_caller]
 fn assert_next(expression: &str, name: &str, after: &str, format: &str, expected: &[&str]) {
     let local = |at: Timestamp| {
-        let (instant, zone) = (jiff::Timestamp::from_millisecond(at.0 as i64).unwrap(), zone(name));
+        let instant = jiff::Timestamp::from_millisecond(at.0 as i64).unwrap();
+        let zone = zone(name);
         let time = zone.to_datetime(instant);
         let parts = [
             ("DATE", time.date().to_string()),
@@ -250,7 +251,8 @@ fn policies_differ_in_the_missed_occurrences() {
 
 #[test]
 fn long_outage_is_not_enumerated() {
-    let (start, now) = (at("2026-01-01T00:00Z"), at("9026-01-01T00:00Z"));
+    let start = at("2026-01-01T00:00Z");
+    let now = at("9026-01-01T00:00Z");
     let before = |seconds: u64| Timestamp(now.0 - seconds * 1000);
     let exact = (now.0 - start.0) / 1000 - 3;
     for (calendar, count) in [(every(1000), exact), (cron("* * * * * *", "Europe/Paris"), MISSED_COUNTED_MAX)] {
@@ -290,7 +292,8 @@ fn watch_clock(zone: &TimeZone, from: i64, until: i64, fixed: bool, matches: imp
         |second| (second + i64::from(zone.to_offset(jiff::Timestamp::from_second(second).unwrap()).seconds())) / 60;
     let mut reached = local(from);
     let is_due = |second: &i64| {
-        let (now, unreached) = (local(*second), reached + 1);
+        let now = local(*second);
+        let unreached = reached + 1;
         reached = reached.max(now);
         if fixed { (unreached..=now).any(&matches) } else { matches(now) }
     };
@@ -300,9 +303,11 @@ fn watch_clock(zone: &TimeZone, from: i64, until: i64, fixed: bool, matches: imp
 #[test]
 fn every_zone_agrees_with_watching_the_clock() {
     for name in TimeZoneDatabase::bundled().available() {
-        let (name, zone) = (name.as_str(), zone(name.as_str()));
+        let zone = zone(name.as_str());
+        let name = name.as_str();
         for change in clock_changes(&zone).into_iter().rev().take(2) {
-            let (from, until) = (change / 60 * 60 - 7200, change + 7200);
+            let from = change / 60 * 60 - 7200;
+            let until = change + 7200;
             for (expression, fixed) in [("10-59/20 0-23 * * *", true), ("10/20 * * * *", false)] {
                 let calendar = cron(expression, name);
                 let found = calendar.after(Timestamp(from as u64 * 1000)).take_while(|at| at.0 < until as u64 * 1000);
@@ -345,10 +350,12 @@ proptest! {
         change: Index,
     ) {
         let change = *change.get(&clock_changes(&zone(name)));
-        let (from, until) = (change - 86_400, change + 86_400);
+        let from = change - 86_400;
+        let until = change + 86_400;
         let fixed = !minute.contains('*') && !hour.contains('*');
         let expected = watch_clock(&zone(name), from, until, fixed, |local| {
-            let (day, hour) = (local / 1440, local / 60 % 24);
+            let day = local / 1440;
+            let hour = local / 60 % 24;
             minutes.contains(&(local % 60)) && hours.contains(&hour) && weekdays.contains(&((day + 4) % 7))
         });
         let calendar = cron(&format!("{minute} {hour} * * {weekday}"), name);

@@ -295,7 +295,8 @@ impl WorkerOptions {
 
     /// Checks the options, and returns those with which the consumer of each of its `queues` starts.
     pub(crate) fn consumer(&self, queues: usize) -> Result<ConsumeOptions, Error> {
-        let (concurrency, max) = (self.concurrency, limits::PREFETCH_MAX);
+        let concurrency = self.concurrency;
+        let max = limits::PREFETCH_MAX;
         if !(1..=max).contains(&concurrency) {
             return Err(Error::InvalidWorker(format!("concurrency must be between 1 and {max}, not {concurrency}")));
         }
@@ -320,7 +321,9 @@ mod tests {
     fn huge_durations_are_clamped() {
         let mut settings = ClientSettings::new(["a:1"]);
         let longest = Duration::MAX;
-        (settings.timeout, settings.heartbeat_timeout, settings.send_timeout) = (longest, longest, Some(longest));
+        settings.timeout = longest;
+        settings.heartbeat_timeout = longest;
+        settings.send_timeout = Some(longest);
         let settings = settings.bounded();
         let times = [settings.timeout, settings.heartbeat_timeout, settings.send_timeout.unwrap_or_default()];
         assert_eq!(times, [DURATION_MAX; 3]);

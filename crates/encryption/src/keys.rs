@@ -37,7 +37,8 @@ impl AgeKeys {
     /// # Errors
     /// [`BadKeys`] unless each line is empty, a comment, or an X25519 or post-quantum identity.
     pub fn parse(text: &str) -> Result<Self, BadKeys> {
-        let (mut identities, mut public) = (Vec::<Box<dyn age::Identity + Send + Sync>>::new(), Vec::new());
+        let mut identities = Vec::<Box<dyn age::Identity + Send + Sync>>::new();
+        let mut public = Vec::new();
         let mut recipient: Option<Box<dyn age::Recipient + Send + Sync>> = None;
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
             if let Ok(identity) = line.parse::<x25519::Identity>() {

@@ -31,7 +31,8 @@ fn changed_object_is_rejected() {
 
 #[test]
 fn any_key_of_a_file_decrypts_and_no_other() {
-    let (old, new) = (AgeKeys::generate(), AgeKeys::generate());
+    let old = AgeKeys::generate();
+    let new = AgeKeys::generate();
     let object = encode("n", &part(), Some(&AgeKeys::parse(&old).unwrap())).unwrap();
     assert!(!object.windows(5).any(|bytes| bytes == b"alice"));
     let read = |text: Option<&str>| {
@@ -46,14 +47,16 @@ fn any_key_of_a_file_decrypts_and_no_other() {
 
 #[test]
 fn encrypted_file_can_restart_and_is_read_at_any_offset() {
-    let (disk, keys) = (Arc::new(FaultDisk::new()), AgeKeys::parse(&AgeKeys::generate()).unwrap());
+    let disk = Arc::new(FaultDisk::new());
+    let keys = AgeKeys::parse(&AgeKeys::generate()).unwrap();
     let plain = Vec::from_iter((0..200_000_u32).map(|at| (at % 251) as u8));
     let file = EncryptingDisk { disk: disk.clone(), keys: keys.clone() }.open("f", OpenMode::CreateNew).unwrap();
     file.write_at(0, &[0; 100_000]).and_then(|()| file.set_len(0)).unwrap();
     file.write_at(0, &plain[..70_000]).and_then(|()| file.write_at(70_000, &plain[70_000..])).unwrap();
     file.sync().unwrap();
     let stored = disk.open("f", OpenMode::Existing).unwrap();
-    let (opened, mut part) = (open_file(stored.clone(), "f", Some(&keys)).unwrap(), vec![0; 80_000]);
+    let opened = open_file(stored.clone(), "f", Some(&keys)).unwrap();
+    let mut part = vec![0; 80_000];
     opened.read_at(120_000, &mut part).unwrap();
     assert!(opened.len().unwrap() == 200_000 && part == plain[120_000..]);
     assert_eq!(open_file(stored.clone(), "f", None).unwrap_err().kind, ObjectErrorKind::NoKey);

@@ -59,7 +59,8 @@ pub async fn serve(
     let io = Io::new(prefix, connection.reader, connection.writer);
     let link = Arc::new(ConnectionState::new(connection.peer, connection.tls));
     let base = broker.settings().base_path.clone();
-    let (upgrade, forwarded) = (UpgradeSlot::default(), Forwarded::default());
+    let upgrade = UpgradeSlot::default();
+    let forwarded = Forwarded::default();
     let context =
         Context { broker, listener, over_limit, upgrade, link: link.clone(), forwarded, is_under_base_path: false };
     tokio::select! {
@@ -74,7 +75,8 @@ async fn serve_requests(
     context: Context,
     mut shutdown: WatchReceiver<bool>,
 ) -> std::io::Result<Option<Connection>> {
-    let (upgrade, over_limit) = (context.upgrade.clone(), context.over_limit);
+    let upgrade = context.upgrade.clone();
+    let over_limit = context.over_limit;
     let handover = mqtt::Handover::default();
     let shared = handover.clone();
     let service = service_fn(move |request| handle(context.clone(), shared.clone(), request));
@@ -112,7 +114,8 @@ async fn handle(
     handover: mqtt::Handover,
     request: Request<Incoming>,
 ) -> Result<Response, Infallible> {
-    let (broker, over_limit) = (context.broker.clone(), context.over_limit);
+    let broker = context.broker.clone();
+    let over_limit = context.over_limit;
     let id = request_id::from_headers(request.headers()).unwrap_or_else(|| generate_request_id(&context));
     // The query is never logged, because it may hold a ticket. A path holds a token if that is mistaken for its id.
     let path = request.uri().path().split_inclusive(TOKEN_PREFIX).next();
@@ -161,7 +164,10 @@ async fn route(
     }
     match base_path::resolve(request.uri(), &settings.base_path) {
         Target::Outside => {}
-        Target::Inside(uri) => (*request.uri_mut(), context.is_under_base_path) = (uri, true),
+        Target::Inside(uri) => {
+            *request.uri_mut() = uri;
+            context.is_under_base_path = true;
+        }
         Target::Redirect(to) => return Ok((StatusCode::TEMPORARY_REDIRECT, [(LOCATION, to)]).into_response()),
     }
     request.extensions_mut().insert(context);

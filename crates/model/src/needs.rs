@@ -348,7 +348,8 @@ pub(crate) fn bind(source: &str, target: &BindingTarget) -> Vec<Need> {
 
 fn queue_arguments(queue: &str, arguments: &Arguments) -> Vec<Need> {
     let text = |name: &str| arguments.get(name).and_then(Value::as_text);
-    let (exchange, key) = (text("x-dead-letter-exchange"), text("x-dead-letter-routing-key"));
+    let exchange = text("x-dead-letter-exchange");
+    let key = text("x-dead-letter-routing-key");
     let mut needs = vec![on(Manage, Queue, queue)];
     needs.extend(exchange.or(key).map(|_| on(Consume, Queue, queue)));
     needs.extend(exchange.and_then(|exchange| publish(exchange, key.unwrap_or_default())));

@@ -272,7 +272,8 @@ impl Model {
     }
 
     fn may_subscribe_within(&self, actor: &Actor, session: Option<&str>, filter: &str) -> bool {
-        let (rules, wanted) = (Vec::from_iter(self.rules(actor, session)), (filter, session.is_some()));
+        let rules = Vec::from_iter(self.rules(actor, session));
+        let wanted = (filter, session.is_some());
         self.is_admin(actor)
             || self.silences_denials(actor)
             || rules.iter().filter(|rule| rule.grants(Action::Subscribe, Kind::Topic)).any(|rule| {
@@ -337,7 +338,8 @@ impl Model {
     /// Whether the actor lacks a permission that it had in `earlier`, or its denials have become silent. Its connection, which may
     /// be that of an MQTT `session`, then ends.
     pub fn has_lost_permission(&self, earlier: &Self, actor: &Actor, session: Option<&str>) -> bool {
-        let (before, now) = (Vec::from_iter(earlier.rules(actor, session)), Vec::from_iter(self.rules(actor, session)));
+        let before = Vec::from_iter(earlier.rules(actor, session));
+        let now = Vec::from_iter(self.rules(actor, session));
         let is_kept = |rule: &Rule<'_>| match rule.kind {
             _ if rule.words.deny || self.is_admin(actor) => true,
             Kind::Topic => rule.topics().into_iter().all(|it| gives(&now, rule.action, it, &denied(&before, rule))),
@@ -359,7 +361,8 @@ impl Model {
         let in_default = |permission| self.has(actor, NamespaceId::DEFAULT, permission);
         let on_client = |action, name: &str| self.permits_on_client(actor, action, name);
         let is_user = |name: &Name| actor.subject.as_ref().is_some_and(|it| it.name == *name && !it.is_external());
-        let (namespace, owner) = (actor.namespace, Owner::of(actor));
+        let namespace = actor.namespace;
+        let owner = Owner::of(actor);
         match need {
             Need::Server => false,
             Need::ClusterAdmin => in_default(Permission::Admin),

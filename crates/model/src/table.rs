@@ -46,7 +46,8 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
     /// Changes every key and value.
     pub(crate) fn rewrite(&mut self, change: impl Fn(&mut K, &mut V)) {
         for (key, value) in std::mem::take(self).iter() {
-            let (mut key, mut value) = (key.clone(), value.clone());
+            let mut key = key.clone();
+            let mut value = value.clone();
             change(&mut key, &mut value);
             self.put(key, value);
         }

@@ -42,9 +42,12 @@ proptest! {
 /// Guards against a generator whose commands are mostly rejected.
 #[test]
 fn histories_reach_every_cause() {
-    let (mut arrivals, mut removals, mut endings, mut sessions) =
-        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    let (mut features, mut waits) = (BTreeSet::new(), BTreeSet::new());
+    let mut arrivals = BTreeSet::new();
+    let mut removals = BTreeSet::new();
+    let mut endings = BTreeSet::new();
+    let mut sessions = BTreeSet::new();
+    let mut features = BTreeSet::new();
+    let mut waits = BTreeSet::new();
     let steps = (0..32).flat_map(|mix| check(mix, &Vec::from_iter((mix * 1000..).take(300))));
     let routed = (0..8).flat_map(|mix| check_routing(mix, &Vec::from_iter((mix * 1000..).take(300))));
     for event in steps.chain(routed).flat_map(|step| step.events) {

@@ -20,7 +20,9 @@ fn name(text: &str) -> Name {
 fn first_entry(commands: &[Command<'_>]) -> Bytes {
     let mut frames = BytesMut::new();
     commands.iter().for_each(|command| command.put(&mut frames, &[]));
-    let (origin, bytes, commands) = (Origin { replica_id: 1, boot: 1 }, frames.len() as u32, commands.len() as u32);
+    let origin = Origin { replica_id: 1, boot: 1 };
+    let bytes = frames.len() as u32;
+    let commands = commands.len() as u32;
     let header = BatchHeader { scope: Scope::DEFAULT, origin, sequence: 1, bytes, commands, formed_at: Some(Time(0)) };
     encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }])
 }

@@ -42,14 +42,16 @@ fn check_with_limits<'a>(
     limits: WorkLimits,
     entries: impl IntoIterator<Item = &'a [Command<'a>]>,
 ) -> (StateMachine, Model) {
-    let (mut state, mut model) = (StateMachine::new(), Model::new(IdBase(0)));
+    let mut state = StateMachine::new();
+    let mut model = Model::new(IdBase(0));
     state.set_work_limits(limits);
     model.work_limit = (limits != WorkLimits::default()).then(|| limits.budget().left());
     let members = [(1, name("a"), "a:1".to_owned())];
     model.bootstrap(members.clone(), None);
     state.bootstrap(members.into_iter(), None);
     for (index, commands) in (1..).zip(entries) {
-        let (mut frames, mut effects) = (BytesMut::new(), Vec::new());
+        let mut frames = BytesMut::new();
+        let mut effects = Vec::new();
         for command in commands {
             let has_will = matches!(
                 command,
@@ -58,7 +60,9 @@ fn check_with_limits<'a>(
             command.put(&mut frames, &if has_will { encode_content(&Vec::new(), b"gone") } else { Default::default() });
         }
         let commands = commands.iter().map(Command::id_count).sum();
-        let (origin, bytes, formed_at) = (Origin { replica_id: 1, boot: 1 }, frames.len() as u32, Some(Time(0)));
+        let origin = Origin { replica_id: 1, boot: 1 };
+        let bytes = frames.len() as u32;
+        let formed_at = Some(Time(0));
         let header = BatchHeader { scope: Scope::DEFAULT, origin, sequence: index, bytes, commands, formed_at };
         let entry =
             encode_entry_with(Time(10 * index).into(), commands == 0, &[Batch { header, frames: frames.freeze() }]);
@@ -70,10 +74,11 @@ fn check_with_limits<'a>(
 
 /// Replays a last value into an inbox twice, nacks both copies, and waits for 20 ms.
 fn nack_two_copies(ttl_ms: u64, delay_ms: u64) -> (StateMachine, Model) {
-    let (level, id) = (FeatureLevel::SESSIONS, Id::at(3, 0));
+    let level = FeatureLevel::SESSIONS;
+    let id = Id::at(3, 0);
     let session = ConsumerSource::Session { is_clean: true, expiry_ms: None, will: None };
-    let (to, options) =
-        (Target::Topic("news"), SendOptions { ttl_ms, last_value: Some(LastValue::Set), ..SendOptions::default() });
+    let to = Target::Topic("news");
+    let options = SendOptions { ttl_ms, last_value: Some(LastValue::Set), ..SendOptions::default() };
     let subscription =
         SessionSubscription { includes_parent: false, when_full: WhenFull::Skip, is_at_most_once: false, options: 0 };
     let change =
@@ -140,7 +145,9 @@ fn cancel(request_id: u128) -> Command<'static> {
 /// Cancels a job in a queue that keeps results for `ttl_ms`, and applies one more entry 10 ms later.
 fn after_cancelled_job(ttl_ms: u64, entry: &[Command<'static>]) -> (StateMachine, Model) {
     let queue = Operation::CreateQueue { queue: name("jobs"), settings: vec![QueueSetting::ResultTtlMs(Some(ttl_ms))] };
-    let (producer, to, options) = (Id::at(1, 1), Target::Queue("jobs"), SendOptions::default());
+    let producer = Id::at(1, 1);
+    let to = Target::Queue("jobs");
+    let options = SendOptions::default();
     let send = Command::SendWithOptions { producer, sequence: Sequence(1), confirmed: Sequence(0), to, options };
     check_entries([&[queue.command(1), samples::open_producer(2, "anonymous")][..], &[send, cancel(3)], entry])
 }
@@ -182,7 +189,9 @@ fn family_lists_each_subscription_that_covers_it_once() {
 #[test]
 fn unused_dead_letter_queue_counts_its_own_dead_letters() {
     let queue = |text| Operation::CreateQueue { queue: name(text), settings: Vec::new() };
-    let (producer, to, options) = (Id::at(3, 0), Target::Queue("jobs.dlq.dlq"), SendOptions::default());
+    let producer = Id::at(3, 0);
+    let to = Target::Queue("jobs.dlq.dlq");
+    let options = SendOptions::default();
     let both = check(&[
         queue("jobs").command(1),
         queue("jobs.dlq.dlq").command(2),
@@ -195,7 +204,9 @@ fn unused_dead_letter_queue_counts_its_own_dead_letters() {
 #[test]
 fn expired_jobs_do_not_grow_results_beyond_their_limit() {
     let settings = vec![QueueSetting::MaxResultBytes(Some(1))];
-    let (producer, to, options) = (Id::at(1, 1), Target::Queue("jobs"), SendOptions::default());
+    let producer = Id::at(1, 1);
+    let to = Target::Queue("jobs");
+    let options = SendOptions::default();
     let options = SendOptions { deadline: Some(Time(1)), ..options };
     let both = after_cancelled_job(
         1000,
@@ -210,7 +221,9 @@ fn expired_jobs_do_not_grow_results_beyond_their_limit() {
 
 #[test]
 fn record_of_a_late_job_replaces_the_earlier_late_one() {
-    let (producer, to, options) = (Id::at(1, 1), Target::Queue("jobs"), SendOptions::default());
+    let producer = Id::at(1, 1);
+    let to = Target::Queue("jobs");
+    let options = SendOptions::default();
     let settings = vec![QueueSetting::ResultTtlMs(Some(1000))];
     let mut commands = vec![
         Operation::CreateQueue { queue: name("jobs"), settings }.command(1),
@@ -218,7 +231,8 @@ fn record_of_a_late_job_replaces_the_earlier_late_one() {
         Command::SendWithOptions { producer, sequence: Sequence(1), confirmed: Sequence(0), to, options },
     ];
     for request_id in [10, 20, 30] {
-        let (consumer, label) = (Id::at(1, commands.len() as u16), ConsumerLabel::default());
+        let consumer = Id::at(1, commands.len() as u16);
+        let label = ConsumerLabel::default();
         let settlements = vec![(Tag(1).into(), Settlement::Nack(Nack::DeadLetter { reason: "bad".into() }))];
         commands.extend([
             Command::Receive {
@@ -253,7 +267,8 @@ fn changed_grace_period_still_excludes_an_outage() {
     let attach = Attach::new(2, "jobs", source, Transport::Push("a"), 1);
     let link = ConsumerLink { consumer: Id::at(1, 1), epoch: Epoch(0), connection: attach.connection };
     let lost = Command::ConsumerLost { link, server: "a", closed_by_client: false };
-    let (start, change) = ([grace(25).command(1), attach.at(Epoch(0)), lost], [grace(26).command(3)]);
+    let start = [grace(25).command(1), attach.at(Epoch(0)), lost];
+    let change = [grace(26).command(3)];
     let both = check_entries([&start[..], &[], &change, &[Command::Tick]]);
     let listed = answer(&both, &Query::Consumers { queue: name("jobs"), after: None, limit: 10 });
     assert!(matches!(listed, Answer::Consumers(page) if page.items.len() == 1 && page.items[0].server.is_none()));
@@ -261,13 +276,16 @@ fn changed_grace_period_still_excludes_an_outage() {
 
 #[test]
 fn receipt_that_an_unsubscribe_causes_is_not_a_copy() {
-    let (level, session, producer) = (FeatureLevel::SESSIONS, Id::at(3, 0), Id::at(5, 0));
+    let level = FeatureLevel::SESSIONS;
+    let session = Id::at(3, 0);
+    let producer = Id::at(5, 0);
     let attach = ConsumerSource::Session { is_clean: true, expiry_ms: None, will: None };
     let subscription =
         SessionSubscription { includes_parent: false, when_full: WhenFull::Skip, is_at_most_once: false, options: 0 };
     let source = Source::Group { name: name("g"), filter: name("news") };
     let change = SessionChange::Subscribe { source: source.clone(), subscription, replay: Replay::Never };
-    let (to, options) = (Target::Topic("news"), SendOptions { receipt: true, ..SendOptions::default() });
+    let to = Target::Topic("news");
+    let options = SendOptions { receipt: true, ..SendOptions::default() };
     let (_, model) = check(&[
         Command::DeclareFeatureLevel { supported: level },
         Command::RaiseFeatureLevel { level },
@@ -320,7 +338,9 @@ fn retention_counts_the_excess_of_a_long_topic() {
 
 #[test]
 fn run_of_publishes_keeps_to_the_offline_quota_that_another_subscription_uses() {
-    let (level, limited, unlimited) = (FeatureLevel::SESSIONS, Id::at(3, 0), Id::at(4, 0));
+    let level = FeatureLevel::SESSIONS;
+    let limited = Id::at(3, 0);
+    let unlimited = Id::at(4, 0);
     let close = |request_id, producer| {
         let change =
             SessionChange::Close { expiry_ms: None, publishes_will: false, delivered: Offset(0), failed_at: None };
@@ -344,10 +364,11 @@ fn run_of_publishes_keeps_to_the_offline_quota_that_another_subscription_uses() 
 
 #[test]
 fn forgotten_subscriptions_do_not_count_against_the_quota_of_a_replay() {
-    let (level, id) = (FeatureLevel::SESSIONS, Id::at(3, 0));
+    let level = FeatureLevel::SESSIONS;
+    let id = Id::at(3, 0);
     let replayed = |quota| {
-        let (to, options) =
-            (Target::Topic("news"), SendOptions { last_value: Some(LastValue::Set), ..SendOptions::default() });
+        let to = Target::Topic("news");
+        let options = SendOptions { last_value: Some(LastValue::Set), ..SendOptions::default() };
         let (_, model) = check(&[
             Command::DeclareFeatureLevel { supported: level },
             Command::RaiseFeatureLevel { level },
@@ -386,7 +407,8 @@ fn check_with_small_budget(entries: &[&[Command<'_>]]) -> (StateMachine, Model) 
 }
 
 fn sends(sequences: std::ops::Range<u64>, to: Target<'static>, options: SendOptions) -> Vec<Command<'static>> {
-    let (producer, confirmed) = (Id::at(1, 0), Sequence(0));
+    let producer = Id::at(1, 0);
+    let confirmed = Sequence(0);
     let send = |it| Command::SendWithOptions { producer, sequence: Sequence(it), confirmed, to: to.clone(), options };
     sequences.map(send).collect()
 }
@@ -395,7 +417,8 @@ const JOBS: Target<'static> = Target::Queue("jobs");
 const TICK: &[Command<'static>] = &[Command::Tick];
 
 fn receive_jobs() -> Command<'static> {
-    let (lease_ms, label) = (None, ConsumerLabel::default());
+    let lease_ms = None;
+    let label = ConsumerLabel::default();
     Command::Receive {
         request_id: 9,
         queue: "jobs",
@@ -439,7 +462,8 @@ fn purged_message_is_not_redriven_while_it_awaits_removal() {
 
 #[test]
 fn delayed_publish_of_a_deleted_topic_is_not_delivered_while_it_awaits_removal() {
-    let (subscriber, when_full) = (Address::Queue(name("jobs")), WhenFull::Skip);
+    let subscriber = Address::Queue(name("jobs"));
+    let when_full = WhenFull::Skip;
     let subscribe = Operation::Subscribe { subscriber, filter: Name::filter(">").unwrap(), when_full }.command(3);
     let delete = Operation::DeleteTopic { topic: name("news") }.command(4);
     let publishes = sends(1..4, Target::Topic("news"), delayed(15));
@@ -459,7 +483,8 @@ fn deletion_of_delayed_messages_does_not_cancel_a_will_after_it_has_finished() {
     let will = Some(Will { topic: name("news"), last_value: Some(LastValue::Set), ttl_ms: 0, delay_ms: 0 }.into());
     let session = ConsumerSource::Session { is_clean: true, expiry_ms: None, will };
     let open = Attach::new(5, "bob", session, Transport::Push("a"), 5).at(Epoch(0));
-    let (old, mut new) = (sends(1..3, JOBS, delayed(1000)), sends(3..4, JOBS, delayed(1000)));
+    let old = sends(1..3, JOBS, delayed(1000));
+    let mut new = sends(3..4, JOBS, delayed(1000));
     new.insert(0, delete_delayed());
     let end = Operation::EndSession { client: name("bob") }.command(6);
     let (state, model) = check_with_small_budget(&[&[open], &old, &new, TICK, TICK, TICK, &[end], TICK]);
@@ -474,7 +499,8 @@ fn checkpoint_is_consistent_after_a_backoff_ends_in_a_deleted_queue() {
     let settlements = vec![(Tag(5).into(), nack)];
     let settle =
         Command::Settle { request_id: 3, consumer: Id::at(3, 0), started: Tag(5), settlements, prefetch: None };
-    let (jobs, delete) = (sends(1..6, JOBS, SendOptions::default()), Operation::DeleteQueue { queue: name("jobs") });
+    let jobs = sends(1..6, JOBS, SendOptions::default());
+    let delete = Operation::DeleteQueue { queue: name("jobs") };
     let (mut state, _) = check_with_small_budget(&[&jobs, &[receive_jobs(), settle, delete.command(4)], TICK, TICK]);
     let store = MemoryStore::default();
     store.apply(&state.take_changes().unwrap());

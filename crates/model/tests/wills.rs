@@ -36,11 +36,15 @@ impl Log {
     }
 
     fn apply(&mut self, origin: Origin, command: &Command<'_>, payload: Option<&str>) -> Id {
-        let (index, mut frames, mut effects) = (self.model.applied + 1, BytesMut::new(), Vec::new());
+        let index = self.model.applied + 1;
+        let mut frames = BytesMut::new();
+        let mut effects = Vec::new();
         command.put(&mut frames, &payload.map(|it| encode_content(&Vec::new(), it.as_bytes())).unwrap_or_default());
         let previous = self.model.servers.batches.get(&origin.replica_id).filter(|(boot, _)| *boot == origin.boot);
         let sequence = previous.map_or(1, |(_, last)| last + 1);
-        let (bytes, commands, formed_at) = (frames.len() as u32, command.id_count(), Some(self.model.now.elapsed));
+        let bytes = frames.len() as u32;
+        let commands = command.id_count();
+        let formed_at = Some(self.model.now.elapsed);
         let header = BatchHeader { scope: Scope::DEFAULT, origin, sequence, bytes, commands, formed_at };
         let entry = encode_entry_with(Time(10 * index).into(), false, &[Batch { header, frames: frames.freeze() }]);
         self.state.apply_entry(index, &entry, &mut |effect| effects.push(format!("{effect:?}"))).unwrap();
@@ -50,12 +54,14 @@ impl Log {
 
     /// Connects a new client, which publishes a last value. Its will has a delay of five entries.
     fn publish(&mut self, origin: Origin, will_payload: Option<&str>, payload: &str) -> Id {
-        let (topic, last_value) = (Name::new("status").unwrap(), Some(LastValue::Set));
+        let topic = Name::new("status").unwrap();
+        let last_value = Some(LastValue::Set);
         let will = will_payload.map(|_| Box::new(Will { topic, last_value, ttl_ms: 0, delay_ms: 50 }));
         let session = ConsumerSource::Session { is_clean: true, expiry_ms: None, will };
         let attach = Attach::new(self.model.applied.into(), payload, session, Transport::Push("a"), 5);
         let producer = self.apply(origin, &attach.at(Epoch(0)), will_payload);
-        let (to, options) = (Target::Topic("status"), SendOptions { last_value, ..SendOptions::default() });
+        let to = Target::Topic("status");
+        let options = SendOptions { last_value, ..SendOptions::default() };
         let send = Command::SendWithOptions { producer, sequence: Sequence(1), confirmed: Sequence(0), to, options };
         self.apply(origin, &send, Some(payload));
         producer
@@ -69,7 +75,8 @@ impl Log {
     /// Restarts from a checkpoint and waits for the will.
     #[track_caller]
     fn expect(mut self, last_value: &str, discarded: u64) {
-        let (store, digest) = (MemoryStore::default(), self.state.digest());
+        let store = MemoryStore::default();
+        let digest = self.state.digest();
         store.apply(&self.state.take_changes().unwrap());
         self.state = StateMachine::load(Arc::new(store)).unwrap();
         assert_eq!(self.state.digest(), digest);

@@ -38,7 +38,8 @@ const IDLE_DELAY: Duration = Duration::from_secs(1);
 pub fn serve(broker: &Broker, prefix: Bytes, connection: Connection) -> impl Future<Output = ()> {
     // An `async fn` would keep the space of its arguments for as long as the connection lasts.
     let Connection { reader, writer, peer, tls } = connection;
-    let (mut input, mut output) = (Input::new(reader, &prefix), Output::new(writer));
+    let mut input = Input::new(reader, &prefix);
+    let mut output = Output::new(writer);
     async move {
         // Boxed, so that idle connections do not pay for the size of these futures.
         let last = match Box::pin(accept(broker, &mut input, &peer, tls)).await {
@@ -259,7 +260,8 @@ impl<'a> Driver<'a> {
                 () = self.input_permit.granted() => {}
                 grants = finish(&mut self.catching_up) => self.grants = Some(grants),
                 written = output.write(self.session.output()), if writes => {
-                    (self.last_written, self.is_output_broken) = (runtime::now(), written.is_err());
+                    self.last_written = runtime::now();
+                    self.is_output_broken = written.is_err();
                     self.shrink_at = Some(now + IDLE_DELAY);
                 }
                 is_open = input.read(), if reads => {
@@ -273,7 +275,8 @@ impl<'a> Driver<'a> {
                 }
                 // The socket has no input, or the read above would have been taken.
                 () = tokio::task::coop::consume_budget(), if is_finished => {
-                    (self.finish_requests, self.finish_by) = (Vec::new(), None);
+                    self.finish_requests = Vec::new();
+                    self.finish_by = None;
                 }
                 () = self.pipeline.woken() => {}
                 () = tokio::task::coop::consume_budget(), if has_more => {}
@@ -299,7 +302,8 @@ impl<'a> Driver<'a> {
         let pulls = self.session.wants_deliveries();
         let (mut batch, may_have_more) = self.output_permits.take_events(self.pipeline, pulls, self.session.output());
         self.finish_requests.append(&mut batch.finish_requests);
-        let (mut events, mut taken) = (std::mem::take(&mut batch.events).into_iter(), 0);
+        let mut events = std::mem::take(&mut batch.events).into_iter();
+        let mut taken = 0;
         for (position, relayed) in batch.relayed.drain(..) {
             events.by_ref().take(position - taken).for_each(|event| self.session.on_event(event, now));
             taken = position;
@@ -343,7 +347,8 @@ impl<'a> Driver<'a> {
 
     /// Passes what the session has counted and rejected to the metrics and the log.
     fn report(&mut self) {
-        let (broker, (received, sent)) = (self.caller.broker(), self.session.take_counts());
+        let broker = self.caller.broker();
+        let (received, sent) = self.session.take_counts();
         broker.metrics().mqtt.received.add(received);
         broker.metrics().mqtt.sent.add(sent);
         for (incident, reason) in self.session.take_incidents() {

@@ -131,7 +131,8 @@ pub(crate) async fn accept(
     let connect = &hello.connect;
     *id = reason_string(&connect.client_id);
     check_properties(&connect.properties, output)?;
-    let (presented, client) = (present(connect, presented)?, client_id(connect)?);
+    let presented = present(connect, presented)?;
+    let client = client_id(connect)?;
     let will = connect.last_will.clone().map(will_of).transpose()?;
     let read_at = runtime::now();
     loop {
@@ -350,7 +351,8 @@ async fn open_session(
     // The epoch from the local state saves a returning client a rejected command. A random name is open to any user only at 0.
     let is_random = is_assigned_name(&terms.client) && !is_private_name(&terms.client);
     let known = pipeline.offline_session_epoch(&terms.client).filter(|_| !is_random);
-    let (mut expected, mut request_id) = (known.unwrap_or(Epoch(0)), terms.request_id);
+    let mut expected = known.unwrap_or(Epoch(0));
+    let mut request_id = terms.request_id;
     let source =
         ConsumerSource::Session { is_clean, expiry_ms: terms.expiry_ms, will: will.map(|it| Box::new(it.0.clone())) };
     // An ack takes a commit to free its slot, so the window needs as many again to stay full.

@@ -54,7 +54,8 @@ impl Message {
         }
         let to = address_of(topic).map_err(|bad| Failure::new(Code::TopicNameInvalid, bad))?;
         let content = encode_content(&self.headers(), &self.payload);
-        let (bytes, limit) = (content.len() - self.payload.len(), limits::HEADERS_BYTES_MAX);
+        let bytes = content.len() - self.payload.len();
+        let limit = limits::HEADERS_BYTES_MAX;
         if bytes > limit {
             let reason = format_args!("the properties have {bytes} bytes, but the limit is {limit}");
             return Err(Failure::new(Code::ImplementationSpecificError, reason));
@@ -70,7 +71,8 @@ impl Message {
     }
 
     fn headers(&self) -> Headers {
-        let (mut headers, properties) = (Headers::new(), &self.properties);
+        let mut headers = Headers::new();
+        let properties = &self.properties;
         let mut add = |name: &str, value: &str| headers.push((name.to_owned(), value.to_owned()));
         // The state machine expects this header first.
         add(QOS, ["0", "1", "2"][self.qos as usize]);

@@ -7,7 +7,9 @@ use crate::session::Statistic;
 
 /// The statistics that `caller` may subscribe to. Those that count the work of all users also need `monitor cluster`.
 pub(crate) fn read(caller: &Caller) -> Vec<Statistic> {
-    let (grants, usage, mqtt) = (caller.grants(), caller.broker().usage(), &caller.broker().metrics().mqtt);
+    let grants = caller.grants();
+    let usage = caller.broker().usage();
+    let mqtt = &caller.broker().metrics().mqtt;
     let mut statistics = vec![
         ("$SYS.broker.version", concat!("restante version ", env!("CARGO_PKG_VERSION")).to_owned()),
         ("$SYS.broker.uptime", format!("{} seconds", usage.uptime.as_secs())),

@@ -34,7 +34,9 @@ impl RetryPolicy {
         outage: &Mutex<Option<Instant>>,
         mut attempt: impl FnMut() -> F,
     ) -> Result<T, ObjectError> {
-        let (mut backoff, mut failing_since, mut has_warned) = (Backoff::default(), None, false);
+        let mut backoff = Backoff::default();
+        let mut failing_since = None;
+        let mut has_warned = false;
         loop {
             let error = match attempt().await {
                 Err(error) if error.kind == ObjectErrorKind::Unavailable => error,
@@ -78,7 +80,8 @@ mod tests {
 
     #[test]
     fn delay_grows_to_its_limit_while_an_error_lasts() {
-        let (mut backoff, max) = (Backoff::default(), Duration::from_secs(60));
+        let mut backoff = Backoff::default();
+        let max = Duration::from_secs(60);
         let delays = Vec::from_iter((0..25).map(|_| backoff.delay(max)));
         assert!(delays.is_sorted());
         assert_eq!((delays[0], delays[24]), (DELAY_MIN, max));

@@ -120,7 +120,8 @@ impl Store {
     }
 
     async fn encode<N: ObjectName>(&self, name: N, contents: N::Contents) -> Result<Vec<u8>, ObjectError> {
-        let (path, keys) = (self.name_of(name), self.keys.clone());
+        let path = self.name_of(name);
+        let keys = self.keys.clone();
         let object = runtime::blocking(move || encode(&path, &contents, keys.as_deref())).await;
         object.map_err(|error| self.failed(&self.name_of(name), &error))
     }
@@ -135,7 +136,8 @@ impl Store {
         name: N,
         contents: N::Contents,
     ) -> Result<Option<N::Contents>, ObjectError> {
-        let (path, object) = (self.name_of(name), self.encode(name, contents).await?);
+        let path = self.name_of(name);
+        let object = self.encode(name, contents).await?;
         let create =
             || async { unless(io::ErrorKind::AlreadyExists, self.backend.create(&path, object.clone()).await) };
         if self.request(Request::Put, &path, create).await?.is_none() {
@@ -151,7 +153,8 @@ impl Store {
     /// # Errors
     /// [`ObjectError`] if the request fails.
     pub async fn renew(&self, name: ServerName, marker: ServerMarker) -> Result<(), ObjectError> {
-        let (path, object) = (self.name_of(name), self.encode(name, marker).await?);
+        let path = self.name_of(name);
+        let object = self.encode(name, marker).await?;
         self.request(Request::Put, &path, || self.backend.replace(&path, object.clone())).await
     }
 
@@ -184,7 +187,8 @@ impl Store {
     /// # Errors
     /// [`ObjectError`] if the request fails, or the object is missing or unreadable.
     pub async fn get<N: ObjectName>(&self, name: N) -> Result<N::Contents, ObjectError> {
-        let (path, keys) = (self.name_of(name), self.keys.clone());
+        let path = self.name_of(name);
+        let keys = self.keys.clone();
         let get = || async { unless(io::ErrorKind::NotFound, self.backend.get(&path).await) };
         let object =
             self.request(Request::Get, &path, get).await?.ok_or_else(|| ObjectErrorKind::Missing.of(&path, ""))?;

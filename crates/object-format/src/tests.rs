@@ -97,7 +97,8 @@ fn point_is_restored_only_within_a_window() {
     assert_eq!(start(&whole, RestorePoint::Latest), Ok((20, 1)));
     assert_eq!(start(&whole, at(221)), Err(NotRestorable::TooLate(second)));
     let mut damaged = timeline(&[5, 8], &[(3, 6), (7, 10), (11, 12)]);
-    let (newest, last) = (*damaged.snapshots.keys().next_back().unwrap(), *damaged.log.keys().next_back().unwrap());
+    let newest = *damaged.snapshots.keys().next_back().unwrap();
+    let last = *damaged.log.keys().next_back().unwrap();
     damaged.discard_snapshot(newest, ObjectErrorKind::Unavailable.of("n", "")).unwrap_err();
     assert_eq!(start(&damaged, RestorePoint::Latest), Ok((8, 2)));
     damaged.discard_snapshot(newest, ObjectErrorKind::Damaged.of("n", "")).unwrap();

@@ -113,7 +113,8 @@ impl Timeline {
         use ObjectErrorKind::{Damaged, Missing};
 
         // A snapshot's parts are durable before its manifest, so they are listed after it.
-        let (manifests, parts) = (store.list::<ManifestName>(None).await?, store.list(None).await?);
+        let manifests = store.list::<ManifestName>(None).await?;
+        let parts = store.list(None).await?;
         let mut timeline = Self { log: store.list(None).await?, ..Self::default() };
         for name in manifests.into_keys() {
             match store.get_diagnosed(name).await {

@@ -214,7 +214,8 @@ mod tests {
     fn behaves_and_encodes_like_a_btree_map() {
         // Every sequence of four steps, each one of three operations on one of three keys.
         for steps in 0..9_u32.pow(4) {
-            let (mut map, mut tree) = (SmallMap::<u32, u32>::new(), BTreeMap::new());
+            let mut map = SmallMap::<u32, u32>::new();
+            let mut tree = BTreeMap::new();
             for index in 0..4 {
                 let step = steps / 9_u32.pow(index) % 9;
                 let key = step % 3;

@@ -88,7 +88,8 @@ impl Stamp {
     /// The stamp `millis` milliseconds earlier.
     #[must_use]
     pub fn minus_ms(self, millis: u64) -> Self {
-        let (elapsed, utc) = (self.elapsed.0.saturating_sub(millis), self.utc.0.saturating_sub(millis));
+        let elapsed = self.elapsed.0.saturating_sub(millis);
+        let utc = self.utc.0.saturating_sub(millis);
         Self { elapsed: Time(elapsed), utc: Timestamp(utc), ..self }
     }
 }

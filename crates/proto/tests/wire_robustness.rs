@@ -104,7 +104,9 @@ fn sample() -> impl Strategy<Value = Vec<u8>> {
         })),
         vec(any::<(u64, u64)>(), 0..100).prop_map(move |ranges| encode(&|buffer| {
             let ranges = ranges.iter().map(|&(a, b)| (Offset(a), Offset(b))).collect();
-            let (registration, epoch, up_to) = (Id(1), Epoch(1), Offset(1));
+            let registration = Id(1);
+            let epoch = Epoch(1);
+            let up_to = Offset(1);
             frame::put_postcard(
                 buffer,
                 &Command::Ack { registration, epoch, up_to, ranges, request_id: None, name: None },
@@ -198,7 +200,8 @@ proptest! {
             frame::put(&mut sent, *kind, &(), body);
         }
         let mut whole = sent.clone().freeze();
-        let (mut buffer, mut received) = (BytesMut::new(), Vec::new());
+        let mut buffer = BytesMut::new();
+        let mut received = Vec::new();
         for piece in sent.chunks(piece) {
             buffer.put_slice(piece);
             received.extend(split_all(&mut buffer, 301).unwrap());

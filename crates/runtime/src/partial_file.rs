@@ -23,8 +23,11 @@ impl PartialFile {
     /// # Errors
     /// Fails if `path` or any other `<path>.part` exists, or on an I/O error.
     pub async fn create(disk: Arc<dyn Disk>, path: &str) -> Result<Self, FileError> {
-        let (path, part) = (path.to_owned(), format!("{path}.part"));
-        let (task_disk, target, name) = (disk.clone(), path.clone(), part.clone());
+        let part = format!("{path}.part");
+        let path = path.to_owned();
+        let task_disk = disk.clone();
+        let target = path.clone();
+        let name = part.clone();
         let opened = crate::blocking(move || {
             if task_disk.list("")?.contains(&target) {
                 return Err(FileError::Exists { file: display_path(&*task_disk, &target) });
@@ -62,7 +65,10 @@ impl PartialFile {
     /// # Errors
     /// Fails if the final name now exists, or on an I/O error.
     pub async fn publish(&self) -> Result<(), FileError> {
-        let (disk, file, part, path) = (self.disk.clone(), self.file.clone(), self.part.clone(), self.path.clone());
+        let disk = self.disk.clone();
+        let file = self.file.clone();
+        let part = self.part.clone();
+        let path = self.path.clone();
         crate::blocking(move || {
             file.sync()?;
             match disk.rename_new(&part, &path) {
@@ -89,7 +95,8 @@ impl PartialFile {
     /// Removes the file unless it was published.
     pub async fn remove(&self) {
         if self.exists.swap(false, Ordering::Relaxed) {
-            let (disk, part) = (self.disk.clone(), self.part.clone());
+            let disk = self.disk.clone();
+            let part = self.part.clone();
             if let Err(error) = crate::blocking(move || disk.remove(&part)).await {
                 tracing::warn!(%error, file = self.part, "cannot remove the partial backup file");
             }

@@ -51,7 +51,8 @@ mod os {
         resolving: impl Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
     ) -> io::Result<Vec<SocketAddr>> {
         let (since, lookup) = {
-            let (mut lookups, now) = (LOOKUPS.lock(), crate::now());
+            let mut lookups = LOOKUPS.lock();
+            let now = crate::now();
             lookups.retain(|_, (since, _)| now.saturating_duration_since(*since) < LOOKUP_MAX_AGE);
             let begin = || {
                 let found: BoxFuture<'static, _> = Box::pin(async move { resolving.await.map_err(Arc::new) });
@@ -546,7 +547,8 @@ mod tests {
 
     #[tokio::test]
     async fn unresponsive_address_does_not_block_the_next() {
-        let ((_full, silent), (_open, open)) = (listening(0), listening(8));
+        let (_full, silent) = listening(0);
+        let (_open, open) = listening(8);
         // Fill the backlog, after which connection attempts hang.
         let mut taken = Vec::new();
         for _ in 0..8 {
@@ -588,7 +590,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn listener_follows_its_host_name() {
-        let (old, new) = (SocketAddr::from(([127, 0, 0, 1], 1)), SocketAddr::from(([127, 0, 0, 1], 0)));
+        let old = SocketAddr::from(([127, 0, 0, 1], 1));
+        let new = SocketAddr::from(([127, 0, 0, 1], 0));
         let answers = [Ok(vec![old]), Err(io::Error::from(io::ErrorKind::NotFound)), Ok(vec![new])];
         let answers = parking_lot::Mutex::new(answers.into_iter());
         let lookup = || std::future::ready(answers.lock().next().unwrap_or(Ok(Vec::new())));

@@ -60,7 +60,8 @@ pub fn run_server<T: Send + 'static>(
 ) -> std::io::Result<T> {
     #[cfg(target_os = "linux")]
     if executor.handle().runtime_flavor() == tokio::runtime::RuntimeFlavor::CurrentThread {
-        let (handle, event_loop) = (executor.handle().clone(), crate::real::event_loop::EventLoop::start(executor)?);
+        let handle = executor.handle().clone();
+        let event_loop = crate::real::event_loop::EventLoop::start(executor)?;
         let output = handle.block_on(future);
         event_loop.stop();
         return Ok(output);

@@ -86,7 +86,8 @@ struct Accepted {
 impl Accepted {
     /// `connection` is boxed, because a future keeps the space of its arguments after they are moved.
     async fn run(mut self, connection: Box<Connection>, mut closed: WatchReceiver<bool>) {
-        let (broker, peer) = (self.permit.broker().clone(), connection.peer.clone());
+        let broker = self.permit.broker().clone();
+        let peer = connection.peer.clone();
         tokio::select! {
             biased;
             _ = closed.changed() => {}
@@ -245,7 +246,8 @@ fn check(settings: &Settings, port: Port, protocol: Protocol, tls: Option<&TlsIn
     let is_server = tls.and_then(|tls| tls.certificate.as_ref()).is_some_and(|certificate| certificate.is_server);
     let serves_clients = port != Port::Peers;
     let serves_peers = port == Port::Peers || (port == Port::Clients && settings.peer_port.is_none());
-    let (client_tls, peer_tls) = (settings.requires_tls(port.listener()), settings.peer_tls().is_some());
+    let client_tls = settings.requires_tls(port.listener());
+    let peer_tls = settings.peer_tls().is_some();
     let serves = |protocol| settings.serves(port.listener(), protocol);
     match protocol {
         Protocol::Tls if tls.is_none() && ((serves_clients && client_tls) || (serves_peers && peer_tls)) => Ok(()),

@@ -53,7 +53,8 @@ mod tests {
     /// Returns the peer and the remaining input. The input arrives in two parts, which are split at `split`.
     async fn accepted(input: &[u8], split: usize) -> io::Result<(String, Vec<u8>)> {
         let [first, second] = [&input[..split], &input[split..]].map(|part| io::Cursor::new(part.to_vec()));
-        let (reader, writer) = (Box::new(first.chain(second)), Box::new(tokio::io::sink()));
+        let reader = Box::new(first.chain(second));
+        let writer = Box::new(tokio::io::sink());
         let mut connection = accept(Connection { reader, writer, peer: "10.0.0.1:1".to_owned(), tls: None }).await?;
         let mut rest = Vec::new();
         connection.reader.read_to_end(&mut rest).await?;

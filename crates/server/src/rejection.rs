@@ -94,7 +94,8 @@ impl Rejection {
             Protocol::Peer => frame::put(&mut buffer, peer::UNAVAILABLE, &self.text(), &[]),
             // A TLS client recognizes any plain-text answer as a server without TLS.
             Protocol::Http | Protocol::Tls => {
-                let (text, length) = (self.text(), self.text().len() + 1);
+                let text = self.text();
+                let length = self.text().len() + 1;
                 let head = "HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; charset=utf-8\r\nconnection: close";
                 buffer.extend_from_slice(format!("{head}\r\ncontent-length: {length}\r\n\r\n{text}\n").as_bytes());
             }
@@ -134,7 +135,8 @@ impl RejectionLog {
 
     /// Logs that the connection from `peer` (`host:port`) was refused.
     pub fn record(&self, peer: &str, reason: &str) {
-        let (mut interval, now) = (self.interval.lock().unwrap_or_else(PoisonError::into_inner), runtime::now());
+        let mut interval = self.interval.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = runtime::now();
         if interval.started.is_none_or(|started| now >= started + LOG_INTERVAL) {
             *interval = Interval { started: Some(now), logged: BTreeSet::new() };
         }

@@ -40,7 +40,8 @@ impl Cluster {
     fn apply(&mut self) -> Vec<Effect> {
         let index = self.state.applied() + 1;
         let frames: Bytes = self.frames.split().freeze();
-        let (bytes, commands) = (frames.len() as u32, std::mem::take(&mut self.commands));
+        let bytes = frames.len() as u32;
+        let commands = std::mem::take(&mut self.commands);
         let header = BatchHeader {
             scope: Default::default(),
             origin: Origin { replica_id: 1, boot: 1 },
@@ -89,7 +90,9 @@ impl Cluster {
     }
 
     fn send(&mut self, producer: ProducerId, sequence: u64, to: Target<'_>) {
-        let (sequence, confirmed, options) = (Sequence(sequence), Sequence(sequence - 1), SendOptions::default());
+        let confirmed = Sequence(sequence - 1);
+        let sequence = Sequence(sequence);
+        let options = SendOptions::default();
         self.put(&Command::SendWithOptions { producer, sequence, confirmed, to, options }, &CONTENT);
     }
 }
@@ -179,7 +182,8 @@ fn fanout_per_message_is_limited() {
     assert!(matches!(&cluster.apply()[..], [Effect::Responded { response: answer, .. }] if *answer == full));
     cluster.put(&samples::subscribe(cluster.new_id(), "one-more", "*", WhenFull::Skip), b"");
     cluster.apply();
-    let (inboxes, limit) = (limits::FANOUT_MAX as u32 + 1, limits::FANOUT_MAX as u32);
+    let inboxes = limits::FANOUT_MAX as u32 + 1;
+    let limit = limits::FANOUT_MAX as u32;
     let too_many = Ok(SendOutcome::Rejected(SendRejection::TooManyInboxes { inboxes, limit }));
     cluster.send(producer, 2, Target::Broadcast);
     cluster.send(producer, 3, Target::Topic("all"));
@@ -191,7 +195,8 @@ fn delayed_fanout_is_truncated_to_the_limit() {
     let (mut cluster, producer) = Cluster::with_subscribers(limits::FANOUT_MAX);
     let options = SendOptions { delay_ms: 3, ..SendOptions::default() };
     for (sequence, to) in [(1, Target::Broadcast), (2, Target::Topic("all"))] {
-        let (sequence, confirmed) = (Sequence(sequence), Sequence(sequence - 1));
+        let confirmed = Sequence(sequence - 1);
+        let sequence = Sequence(sequence);
         cluster.put(&Command::SendWithOptions { producer, sequence, confirmed, to, options }, &CONTENT);
     }
     let accepted = results(&cluster.apply());

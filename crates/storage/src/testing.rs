@@ -291,7 +291,8 @@ impl Core {
     /// Starts a new process, invalidating the old one's handles.
     fn restart(&mut self) -> u64 {
         self.generation += 1;
-        (self.dead, self.locked) = (false, false);
+        self.dead = false;
+        self.locked = false;
         self.faults.crash_after = None;
         self.generation
     }
@@ -425,10 +426,9 @@ impl Disk for FaultDisk {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut core = self.enter("rename")?;
         let below = format!("{from}/");
-        let (files, directories): (Vec<_>, Vec<_>) = (
-            core.names.keys().filter(|n| *n == from || n.starts_with(&below)).cloned().collect(),
-            core.directories.iter().filter(|n| *n == from || n.starts_with(&below)).cloned().collect(),
-        );
+        let files: Vec<_> = core.names.keys().filter(|n| *n == from || n.starts_with(&below)).cloned().collect();
+        let directories: Vec<_> =
+            core.directories.iter().filter(|n| *n == from || n.starts_with(&below)).cloned().collect();
         if files.is_empty() && directories.is_empty() {
             return Err(io::ErrorKind::NotFound.into());
         }

@@ -20,7 +20,8 @@ const FULL: &[&str] = &["507 Insufficient Storage", "QuotaExceeded"];
 
 /// Classifies an error, and joins the messages of its causes.
 pub(crate) fn to_io_error(error: Error) -> io::Error {
-    let (mut text, mut system_kind) = (error.to_string(), None);
+    let mut text = error.to_string();
+    let mut system_kind = None;
     for cause in std::iter::successors(std::error::Error::source(&error), |cause| cause.source()) {
         system_kind = system_kind.or(cause.downcast_ref::<io::Error>().map(io::Error::kind));
         let cause = cause.to_string();

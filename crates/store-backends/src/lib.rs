@@ -106,7 +106,8 @@ impl RealObjectStore {
     }
 
     fn put(&self, name: &str, bytes: Vec<u8>, mode: PutMode) -> BoxFuture<'_, io::Result<()>> {
-        let (path, backend) = (Path::from(name), self.backend.clone());
+        let path = Path::from(name);
+        let backend = self.backend.clone();
         self.request(&self.requests, async move |client: Client| match backend {
             Backend::S3(bucket) => bucket.put(&path, bytes.into(), mode).await,
             Backend::Directory(_) => client.put_opts(&path, bytes.into(), mode.into()).await.map(drop),
@@ -171,7 +172,8 @@ impl ObjectStore for RealObjectStore {
     }
 
     fn list(&self, directory: &str, after: &str) -> BoxFuture<'_, io::Result<Vec<ObjectInfo>>> {
-        let (prefix, after) = (Path::from(directory), Some(after).filter(|after| !after.is_empty()).map(Path::from));
+        let prefix = Path::from(directory);
+        let after = Some(after).filter(|after| !after.is_empty()).map(Path::from);
         self.request(&self.requests, async move |client: Client| {
             let objects = match &after {
                 Some(after) => client.list_with_offset(Some(&prefix), after),
@@ -220,7 +222,8 @@ async fn download(client: Client, path: Path) -> object_store::Result<Vec<u8>> {
     if matches!(response.payload, object_store::GetResultPayload::File(..)) {
         return Ok(response.bytes().await?.into());
     }
-    let (version, mut bytes) = (response.meta.e_tag.clone(), Vec::new());
+    let version = response.meta.e_tag.clone();
+    let mut bytes = Vec::new();
     loop {
         let start = bytes.len();
         let received = response.into_stream().map_ok(|chunk| bytes.extend_from_slice(&chunk)).try_collect::<()>().await;

@@ -17,7 +17,8 @@ pub(crate) fn read() -> BTreeMap<String, String> {
 
 /// The settings below `[PROFILE]` or `[profile PROFILE]`.
 fn section(text: &str, profile: &str) -> Vec<(String, String)> {
-    let (mut settings, mut is_within) = (Vec::new(), false);
+    let mut settings = Vec::new();
+    let mut is_within = false;
     for line in text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])) {
         if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             is_within = name.strip_prefix("profile ").unwrap_or(name).trim() == profile;

@@ -47,7 +47,8 @@ impl Bucket {
         if bucket.is_empty() || !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
             return Err("expected s3://BUCKET/PREFIX, with the credentials in the AWS_* environment variables".into());
         }
-        let (prefix, profile) = (Path::parse(prefix)?, profile::read());
+        let prefix = Path::parse(prefix)?;
+        let profile = profile::read();
         // An error means that a provider is installed already.
         #[allow(
             deprecated,
@@ -99,7 +100,8 @@ impl Bucket {
         if is_express || self.builder.get_config_value(&Key::Checksum).is_some() {
             return Ok(self.client.clone());
         }
-        let (mut headers, checksum) = (HeaderMap::new(), BASE64_STANDARD.encode(Md5::digest(bytes)));
+        let mut headers = HeaderMap::new();
+        let checksum = BASE64_STANDARD.encode(Md5::digest(bytes));
         headers.insert("content-md5", HeaderValue::from_str(&checksum).expect("base64 is valid in a header"));
         let builder = self.builder.clone().with_client_options(ClientOptions::new().with_default_headers(headers));
         Ok(Arc::new(PrefixStore::new(builder.build()?, self.prefix.clone())))
@@ -108,7 +110,8 @@ impl Bucket {
 
 /// Takes the region and the credentials from `profile` unless the environment has them.
 fn with_profile(mut builder: AmazonS3Builder, profile: &BTreeMap<String, String>) -> AmazonS3Builder {
-    let (mut wanted, lacks) = (Vec::new(), |key| builder.get_config_value(&key).is_none());
+    let mut wanted = Vec::new();
+    let lacks = |key| builder.get_config_value(&key).is_none();
     if lacks(Key::Region) {
         wanted.push(("region", Key::Region));
     }

@@ -31,7 +31,8 @@ async fn objects_are_created_once_and_listed_after_a_name() {
 #[tokio::test]
 async fn only_old_staged_files_are_removed() {
     let directory = tempfile::tempdir().unwrap();
-    let (store, path) = (store_in(&directory), |name| directory.path().join("store/a/b").join(name));
+    let store = store_in(&directory);
+    let path = |name| directory.path().join("store/a/b").join(name);
     store.prepare().await.unwrap();
     store.create("a/b/object", Vec::new()).await.unwrap();
     for (name, age) in [("old#1", 2), ("new#1", 0), ("object", 2)] {

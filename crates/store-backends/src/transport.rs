@@ -72,14 +72,16 @@ impl Drop for Chunk {
 #[async_trait::async_trait]
 impl HttpService for Transport {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (bytes, progress) = (request.body().content_length(), Arc::new(Notify::new()));
+        let bytes = request.body().content_length();
+        let progress = Arc::new(Notify::new());
         if request.body().as_bytes().is_none() {
             let body = request.body_mut().collect().await?.to_bytes();
             let chunks = body.chunks(CHUNK_BYTES).map(|chunk| Chunk(body.slice_ref(chunk), progress.clone()));
             *request.body_mut() = chunks.map(Bytes::from_owner).collect::<PutPayload>().into();
         }
         let class = usize::from(bytes >= LARGE_BYTES);
-        let (growth, started) = (self.growth[class].clone(), Instant::now());
+        let growth = self.growth[class].clone();
+        let started = Instant::now();
         let factor = growth.load(Ordering::Relaxed);
         let limit = self.timeout.mul_f64(1.0 + bytes as f64 / BUFFERED_BYTES_PER_TIMEOUT) * factor;
         let stalled = move || {

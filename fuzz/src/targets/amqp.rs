@@ -30,7 +30,9 @@ pub fn amqp(data: &[u8]) {
     let Some((choice, data)) = data.split_first() else { return };
     let negotiated = Negotiated { frame_max: FRAME_BYTES_MIN, channel_max: 8, ..Negotiated::default() };
     let terms = Terms { negotiated, connection: CONNECTION, server: name(), max_payload: 1 << 16, seed: [0; 32] };
-    let (mut session, mut input, mut cluster) = (AmqpSession::new(terms), BytesMut::new(), Cluster::default());
+    let mut session = AmqpSession::new(terms);
+    let mut input = BytesMut::new();
+    let mut cluster = Cluster::default();
     for piece in data.chunks(usize::from(*choice) + 1) {
         input.extend_from_slice(piece);
         session.on_input(&mut input, usize::MAX);
@@ -98,7 +100,8 @@ impl Cluster {
     fn serve(&mut self, session: &mut AmqpSession) -> bool {
         let now = restante_runtime::now();
         session.advance(now);
-        let (commands, calls) = ([session.take_acks(), session.take_commands()].concat(), session.take_calls());
+        let commands = [session.take_acks(), session.take_commands()].concat();
+        let calls = session.take_calls();
         for reply in commands.iter().flat_map(|command| self.commit(command)) {
             session.on_event(SessionEvent { reply, contents: Vec::new() }, now);
         }

@@ -136,7 +136,9 @@ fn valid_backup() -> &'static [Vec<u8>] {
         let mut commands = BytesMut::new();
         samples::register(1, "alice", "a").put(&mut commands, b"");
         samples::open_producer(2, "alice").put(&mut commands, b"");
-        let (producer, sequence, confirmed) = (Id::at(1, 1), Sequence(1), Sequence(0));
+        let producer = Id::at(1, 1);
+        let sequence = Sequence(1);
+        let confirmed = Sequence(0);
         Command::plain_run(producer, sequence, confirmed, Target::Client("alice"), vec![3, 3])
             .put(&mut commands, b"onetwo");
         let header = BatchHeader {
@@ -164,7 +166,8 @@ fn valid_backup() -> &'static [Vec<u8>] {
         };
         let (mut encoder, first) = Encoder::begin(&header);
         let reader = checkpoint.snapshot().expect("whole");
-        let (mut parts, mut after) = (vec![first.to_vec()], None);
+        let mut parts = vec![first.to_vec()];
+        let mut after = None;
         loop {
             let chunk = reader.chunk(after.as_deref(), 60).expect("whole");
             parts.push(encoder.chunk(&chunk).to_vec());

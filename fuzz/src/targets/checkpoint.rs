@@ -59,7 +59,8 @@ pub fn checkpoint(data: &[u8]) {
         Err(error) => panic!("unexpected error without a disk fault: {error}"),
     };
     // A flush may still hit damage in pages that were not read, but a successful flush must be readable.
-    let (key, value) = (b"new".to_vec(), Bytes::from_static(b"value"));
+    let key = b"new".to_vec();
+    let value = Bytes::from_static(b"value");
     let put = Change::Put { key: key.clone(), head: Vec::new(), content: value.clone() };
     if checkpoint.flush(&[put], b"later").is_err() {
         return;

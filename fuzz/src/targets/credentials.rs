@@ -66,7 +66,8 @@ fn permission(text: &str) {
     let Ok(permission) = text.parse::<Permission>() else { return };
     assert_eq!(permission.to_string(), text);
     for user in ["alice", "*", "a.>"] {
-        let (namespace, name) = (NamespaceId::DEFAULT, Name::new(user).expect("a name"));
+        let namespace = NamespaceId::DEFAULT;
+        let name = Name::new(user).expect("a name");
         let subject = Arc::new(Subject { namespace, name, kind: restante_proto::security::auth::UserKind::Stored(1) });
         assert!(!Grants::new(namespace, subject.clone(), []).includes(&permission));
         // The queue of a shared subscription also needs its topics.

@@ -23,8 +23,11 @@ use restante_state::check_command;
 pub fn mqtt(data: &[u8]) {
     let Some((choice, data)) = data.split_first() else { return };
     let protocol = [Protocol::V500, Protocol::V311, Protocol::V310][usize::from(choice % 3)];
-    let (mut session, mut input, mut last_offset) = (open(protocol), BytesMut::new(), 0);
-    let (now, grants) = (restante_runtime::now(), Arc::new(Grants::unrestricted(NamespaceId::DEFAULT)));
+    let mut session = open(protocol);
+    let mut input = BytesMut::new();
+    let mut last_offset = 0;
+    let now = restante_runtime::now();
+    let grants = Arc::new(Grants::unrestricted(NamespaceId::DEFAULT));
     for piece in data.chunks(usize::from(*choice) + 1) {
         input.extend_from_slice(piece);
         session.on_input(&mut input, usize::MAX, Some(&grants));
@@ -97,7 +100,8 @@ fn answer(encoded: &Bytes, last_offset: &mut u64) -> Vec<SessionEvent> {
     let mut events = Vec::new();
     for SingleSend { sequence, to, content, .. } in command.single_sends(contents) {
         *last_offset += 1;
-        let (offset, message) = (Offset(*last_offset), Id(*last_offset));
+        let offset = Offset(*last_offset);
+        let message = Id(*last_offset);
         let outcomes = vec![OutcomeRun::from(SendAck::new(SendOutcome::Accepted(offset), Id(offset.0)))];
         events.push(event(Reply::PublishAcks { producer, first: sequence, outcomes }));
         let delivery = Delivery {

@@ -41,11 +41,13 @@ fn parse<N: ObjectName>(path: &str) -> Option<String> {
 fn plan(input: &mut Unstructured<'_>) -> arbitrary::Result<()> {
     let mut timeline = Timeline::default();
     while !input.is_empty() && timeline.log.len() + timeline.snapshots.len() < 16 {
-        let (first, more) = (input.int_in_range(1..=48)?, input.int_in_range(0..=12)?);
+        let first = input.int_in_range(1..=48)?;
+        let more = input.int_in_range(0..=12)?;
         if let Some(more) = u64::checked_sub(more, 3) {
             timeline.log.insert(LogName { first, last: first + more, until: Timestamp(first + more) }, 1);
         } else {
-            let (utc, horizon) = (Timestamp(first), Horizon::default());
+            let utc = Timestamp(first);
+            let horizon = Horizon::default();
             let snapshot = Snapshot { parts: 1, bytes: 1, utc, completed_at: Time(0), is_secured: false, horizon };
             timeline.snapshots.insert(ManifestName { index: first, term: more, nonce: 0 }, snapshot);
         }

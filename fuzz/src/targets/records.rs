@@ -167,7 +167,8 @@ fn apply(records: &mut Records, edit: Edit) {
 fn entry(time: u64, sequence: u64, commands: &[(Command<'_>, &[u8])]) -> Bytes {
     let mut frames = BytesMut::new();
     commands.iter().for_each(|(command, content)| command.put(&mut frames, content));
-    let (bytes, commands) = (frames.len() as u32, commands.iter().map(|(command, _)| command.id_count()).sum());
+    let bytes = frames.len() as u32;
+    let commands = commands.iter().map(|(command, _)| command.id_count()).sum();
     let header = BatchHeader {
         scope: Default::default(),
         origin: ORIGIN,
@@ -201,7 +202,8 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
             ..SendOptions::default()
         },
     };
-    let (registration, epoch) = (Id::at(index, 1), Epoch(1));
+    let registration = Id::at(index, 1);
+    let epoch = Epoch(1);
     let attach = Attach::inbox(request_id, "b", "s", 3).at(Epoch(0));
     let ack = Command::Ack {
         registration,
@@ -289,15 +291,21 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
 /// Returns commands that create the records of tasks, relations and limited groups. The first one has the id `first`.
 fn job_commands(request_id: u128, producer: Id, first: Id) -> Vec<(Command<'static>, &'static [u8])> {
     const CONTENT: &[u8] = b"\x02\x04task\x01t\x0dmessage-group\x01garguments";
-    let (queue, id) = (Name::new("r").expect("a name"), |ordinal: u64| Id(first.0 + ordinal));
+    let queue = Name::new("r").expect("a name");
+    let id = |ordinal: u64| Id(first.0 + ordinal);
     let send = |sequence: u64, unique, wait, awaited_by: Option<Id>| {
         let awaited_by = awaited_by.map(|id| JobRef { queue: queue.clone(), id });
         let to = Target::Job(Arc::new(JobTarget { queue: queue.clone(), unique, wait, awaited_by }));
-        let (sequence, confirmed, options) = (Sequence(sequence), Sequence(4), SendOptions::default());
+        let sequence = Sequence(sequence);
+        let confirmed = Sequence(4);
+        let options = SendOptions::default();
         (Command::SendWithOptions { producer, sequence, confirmed, to, options }, CONTENT)
     };
     let settings = vec![QueueSetting::ResultTtlMs(Some(5000)), QueueSetting::GroupConcurrencyLimit(Some(2))];
-    let (max_messages, max_bytes, lease_ms, label) = (2, 999, None, Default::default());
+    let max_messages = 2;
+    let max_bytes = 999;
+    let lease_ms = None;
+    let label = Default::default();
     let settlements = vec![
         (Tag(1).into(), Settlement::Complete("result".into())),
         (Tag(2).into(), Settlement::Nack(Nack::DeadLetter { reason: "failed".into() })),
@@ -388,7 +396,8 @@ fn queue_commands(request_id: u128, producer: Id, consumer: Id) -> Vec<(Command<
 
 /// Returns commands that read and change the rows of [`sample_records`].
 fn commands_on_sample() -> Vec<(Command<'static>, &'static [u8])> {
-    let (registration, epoch) = (Id::at(1, 1), Epoch(1));
+    let registration = Id::at(1, 1);
+    let epoch = Epoch(1);
     vec![
         (
             Command::Ack {

@@ -43,7 +43,8 @@ struct Run {
 
 /// Decodes `data` as steps and applies them to a checkpoint.
 pub fn segments(data: &[u8]) {
-    let (mut input, mut is_damaged) = (Unstructured::new(data), false);
+    let mut input = Unstructured::new(data);
+    let mut is_damaged = false;
     let disk = FaultDisk::new();
     let checkpoint = open(&disk).expect("an empty disk");
     let mut run = Run { disk, checkpoint, expected: Records::new(), snapshot: None, next_id: 0 };
@@ -92,7 +93,10 @@ impl Run {
     }
 
     fn restart(&mut self, disk: FaultDisk) -> Result<(), StorageError> {
-        (self.snapshot, self.checkpoint, self.disk) = (None, open(&disk)?, disk);
+        let checkpoint = open(&disk)?;
+        self.snapshot = None;
+        self.checkpoint = checkpoint;
+        self.disk = disk;
         Ok(())
     }
 }

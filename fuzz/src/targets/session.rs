@@ -354,7 +354,8 @@ impl Run {
                 }
             }
             Step::Settle(n, how) if !self.jobs.is_empty() => {
-                let (index, token) = (usize::from(n) % self.jobs.len(), self.token());
+                let index = usize::from(n) % self.jobs.len();
+                let token = self.token();
                 match how % 3 {
                     0 => self.session.extend_lease(now, self.jobs[index], how.into(), token),
                     how => self.session.settle_lease(

@@ -191,11 +191,13 @@ fn read(chunk: &Bytes) -> Option<DecodedChunk> {
         Some(u32::from_le_bytes(take(rest, 4)?[..].try_into().ok()?) as usize)
     }
     let mut rest = chunk.slice(CRC_END..);
-    let (count, after) = (number(&mut rest)?, number(&mut rest)?);
+    let count = number(&mut rest)?;
+    let after = number(&mut rest)?;
     let after = take(&mut rest, after)?.to_vec();
     let mut records = Vec::new();
     for _ in 0..count {
-        let (key, value) = (number(&mut rest)?, number(&mut rest)?);
+        let key = number(&mut rest)?;
+        let value = number(&mut rest)?;
         records.push((take(&mut rest, key)?.to_vec(), take(&mut rest, value)?));
     }
     rest.is_empty().then_some((after, records))

@@ -29,7 +29,8 @@ struct Range {
 impl Range {
     fn keys(self) -> impl Iterator<Item = Vec<u8>> {
         let kind = [SORTED_KINDS_START, BACKLOG_KIND, EXPIRING_KIND][usize::from(self.kind % 3)];
-        let (log, first) = (u64::from(self.log % 4).to_be_bytes(), u64::from(self.first % 64));
+        let log = u64::from(self.log % 4).to_be_bytes();
+        let first = u64::from(self.first % 64);
         let offsets = first..=first + u64::from(self.count % 32);
         offsets.map(move |offset| [&[0, 0, kind][..], &log, &offset.to_be_bytes()].concat())
     }
@@ -61,7 +62,8 @@ struct Run {
 
 /// Decodes `data` as steps and applies them to a checkpoint.
 pub fn sorted(data: &[u8]) {
-    let (mut input, mut is_damaged) = (Unstructured::new(data), false);
+    let mut input = Unstructured::new(data);
+    let mut is_damaged = false;
     let disk = FaultDisk::new();
     let mut run = Run { checkpoint: open(&disk).expect("an empty disk"), disk, expected: BTreeMap::new() };
     let mut steps =
@@ -127,7 +129,8 @@ impl Run {
     }
 
     fn restart(&mut self, disk: FaultDisk) -> Result<(), StorageError> {
-        (self.checkpoint, self.disk) = (open(&disk)?, disk);
+        self.checkpoint = open(&disk)?;
+        self.disk = disk;
         Ok(())
     }
 }

@@ -216,8 +216,10 @@ impl Run {
         };
         match step {
             Step::Send { producer, sequence, confirmed, to, content } => {
-                let (sequence, confirmed) = (Sequence(sequence.into()), Sequence(confirmed.into()));
-                let (producer, count) = (producer.id(), usize::from(to / 32).saturating_sub(3));
+                let sequence = Sequence(sequence.into());
+                let confirmed = Sequence(confirmed.into());
+                let producer = producer.id();
+                let count = usize::from(to / 32).saturating_sub(3);
                 if count == 0 {
                     return put(Command::Send { producer, sequence, confirmed, to: name(to) }, &content);
                 }
@@ -232,7 +234,8 @@ impl Run {
             }
             Step::Ack { registration, epoch, up_to, ranges } => {
                 let ranges = ranges.into_iter().map(|(a, b)| (Offset(a.into()), Offset(b.into()))).collect();
-                let (epoch, up_to) = (Epoch(epoch.into()), Offset(up_to.into()));
+                let epoch = Epoch(epoch.into());
+                let up_to = Offset(up_to.into());
                 put(
                     Command::Ack {
                         registration: registration.id(),
@@ -260,8 +263,9 @@ impl Run {
                 put(Operation::CloseProducer { producer: producer.id() }.command(request_id.into()), b"");
             }
             Step::Attach { request_id, name: n, server: assigned_server, expected, resumes, prefetch } => {
-                let (request_id, expected, resumes) =
-                    (request_id.into(), Epoch(expected.into()), resumes.map(SmallId::id));
+                let request_id = request_id.into();
+                let expected = Epoch(expected.into());
+                let resumes = resumes.map(SmallId::id);
                 put(
                     Attach { resumes, ..Attach::inbox(request_id, name(n), name(assigned_server), prefetch) }
                         .at(expected),
@@ -297,7 +301,8 @@ impl Run {
                 b"",
             ),
             Step::SendWithOptions { producer, sequence, confirmed, to, target, receipt, ttl, content } => {
-                let (sequence, confirmed) = (Sequence(sequence.into()), Sequence(confirmed.into()));
+                let sequence = Sequence(sequence.into());
+                let confirmed = Sequence(confirmed.into());
                 let first = to.first().copied().unwrap_or_default();
                 let to = match target % 4 {
                     0 => Target::Client(name(first)),
@@ -356,7 +361,8 @@ impl Run {
             }
             Step::Tick => put(Command::Tick, b""),
             Step::ConsumerLost { registration, epoch, server: assigned_server } => {
-                let (registration, epoch) = (registration.id(), Epoch(epoch.into()));
+                let registration = registration.id();
+                let epoch = Epoch(epoch.into());
                 put(
                     Command::ConsumerLost {
                         link: ConsumerLink { consumer: registration, epoch, connection: 0 },

@@ -62,7 +62,8 @@ fn apply(files: &mut Files, edit: Edit) {
             }
         }),
         Edit::Copy { file, from, to } => change(file, &mut |bytes| {
-            let (from, to) = (usize::from(from) * SECTOR, usize::from(to) * SECTOR);
+            let from = usize::from(from) * SECTOR;
+            let to = usize::from(to) * SECTOR;
             if from.max(to) + SECTOR <= bytes.len() {
                 bytes.copy_within(from..from + SECTOR, to);
             }
@@ -76,7 +77,8 @@ fn apply(files: &mut Files, edit: Edit) {
         }),
         Edit::Remove { file } => drop(files.remove(&path(file))),
         Edit::Swap { file, with } => {
-            let (a, b) = (path(file), path(with));
+            let a = path(file);
+            let b = path(with);
             if let (Some(first), Some(second)) = (files.get(&a).cloned(), files.get(&b).cloned()) {
                 files.insert(a, second);
                 files.insert(b, first);

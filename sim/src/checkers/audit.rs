@@ -273,7 +273,9 @@ impl<'a> Audit<'a> {
         }
         match observation {
             Observation::Called(call) => {
-                let (id, action, connection) = (call.id, &call.action, call.connection);
+                let id = call.id;
+                let action = &call.action;
+                let connection = call.connection;
                 let (connect, actors) = match action {
                     Action::Connect(connect) => (connect, self.actors_of(connect)),
                     _ => (self.call(connection).connect, self.call(connection).actors.clone()),
@@ -282,7 +284,10 @@ impl<'a> Audit<'a> {
                     let closed = self.record_mut(*handle);
                     closed.released = closed.released.min(now);
                 }
-                let (start, outcome, released, receptions) = (now, None, end, Vec::new());
+                let start = now;
+                let outcome = None;
+                let released = end;
+                let receptions = Vec::new();
                 let record = Record {
                     id,
                     action,
@@ -301,7 +306,8 @@ impl<'a> Audit<'a> {
             }
             Observation::Returned(id, outcome) => {
                 let record = self.record_mut(*id);
-                (record.end, record.outcome) = (now, Some(outcome));
+                record.end = now;
+                record.outcome = Some(outcome);
             }
             Observation::Receiving(id) | Observation::Received(id, _) => {
                 let receptions = &mut self.record_mut(*id).receptions;
@@ -313,7 +319,8 @@ impl<'a> Audit<'a> {
             }
             Observation::Died => {
                 for record in self.records.values_mut().filter(|record| record.process == process) {
-                    (record.end, record.released) = (record.end.min(now), record.released.min(now));
+                    record.end = record.end.min(now);
+                    record.released = record.released.min(now);
                 }
             }
             _ => {}

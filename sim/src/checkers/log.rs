@@ -156,13 +156,18 @@ impl<'a> Log<'a> {
             let Observation::Called(call) = &entry.observation else { return None };
             if let Action::Forge(payload) = &call.action { Some(payload) } else { None }
         }));
-        let (mut log, mut sessions, mut connections) = (Self::default(), Sessions::default(), Connections::default());
+        let mut log = Self::default();
+        let mut sessions = Sessions::default();
+        let mut connections = Connections::default();
         for (state, entry) in (1..).zip(&history.ledger) {
             for step in &entry.steps {
                 log.events.extend(step.events.iter().map(|event| (state, event)));
                 let Cause::Command(applied) = &step.cause else { continue };
-                let ((command, content), is_forged) = (applied.command(), forged.contains(&&applied.payload));
-                let (at, index, actor) = (entry.at, entry.index, &applied.actor);
+                let (command, content) = applied.command();
+                let is_forged = forged.contains(&&applied.payload);
+                let at = entry.at;
+                let index = entry.index;
+                let actor = &applied.actor;
                 let logged = Logged { state, at, actor, command, content, step, is_forged, index };
                 if matches!(logged.operation(), Some(Operation::Access(_))) && logged.error().is_none() {
                     log.access_changes.push(state);

@@ -29,8 +29,8 @@ use crate::verdict::Verdict;
 
 /// Returns the oracle for a run of `plan`. It writes the ledger of `journal`.
 pub fn oracle(plan: &Plan, journal: &Journal) -> Box<dyn Oracle> {
-    let (model, tolerance) =
-        (ModelChecker::new(journal, [plan.mix.work_limit, plan.mix.fanout_limit]), Tolerance::of(plan));
+    let model = ModelChecker::new(journal, [plan.mix.work_limit, plan.mix.fanout_limit]);
+    let tolerance = Tolerance::of(plan);
     Box::new(Checkers { plan: plan.clone(), model, tolerance, ..Checkers::default() })
 }
 
@@ -73,7 +73,8 @@ impl Oracle for Checkers {
         let violation =
             |guarantee, text: String| Verdict::Safety(vec![Violation::new(guarantee, text).at(context.now)]);
         let unavailable = |text| violation(Guarantee::Available, text);
-        let (host, event) = (&*observed.host, &observed.event);
+        let host = &*observed.host;
+        let event = &observed.event;
         self.raft.read(host, event).map_err(Verdict::Disagreement)?;
         // The digests have agreed so far, so this is a false alarm.
         if let Event::StatesDiffer { reason } = event {

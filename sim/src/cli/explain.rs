@@ -46,7 +46,8 @@ impl Explain {
         let plan = read_plan(&self.plan)?;
         let (outcome, record) = record(&plan, &Cluster);
         let timeline = Timeline::new(&plan, &outcome, &record);
-        let (from, to) = (self.from.map(Into::into), self.to.map(Into::into));
+        let from = self.from.map(Into::into);
+        let to = self.to.map(Into::into);
         let options = Options { from, to, host: self.host, details: self.details, all: self.all };
         let mut out = BufWriter::new(io::stdout().lock());
         text::write(&mut out, &plan, &outcome, &record, &timeline, &options)?;

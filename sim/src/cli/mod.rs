@@ -102,7 +102,8 @@ impl Overrides {
             Some("at") => self.no_faults,
             keyword => self.set.iter().any(|line| line.split(' ').next() == keyword),
         };
-        let (text, added) = (plan.to_string(), self.set.iter().map(String::as_str).filter(|line| line.contains(' ')));
+        let text = plan.to_string();
+        let added = self.set.iter().map(String::as_str).filter(|line| line.contains(' '));
         let lines: Vec<&str> = text.lines().filter(|line| !is_replaced(line)).chain(added).collect();
         lines.join("\n").parse().map_err(|ParsePlanError { text, reason, .. }| anyhow!("--set {text:?}: {reason}"))
     }

@@ -54,9 +54,11 @@ impl Run {
 /// Runs a plan, prints its explanation and statistics, and returns the exit code.
 pub(super) fn run_one(plan: &Plan, outputs: &Outputs) -> Result<u8> {
     let lines = trace_output(outputs.trace.as_deref())?;
-    let (start, cpu) = (now(), cpu_time());
+    let start = now();
+    let cpu = cpu_time();
     let outcome = run(plan, &Cluster, lines);
-    let (wall, cpu) = (start.elapsed().as_secs_f64(), cpu_time().saturating_sub(cpu).as_secs_f64());
+    let wall = start.elapsed().as_secs_f64();
+    let cpu = cpu_time().saturating_sub(cpu).as_secs_f64();
     let explanation = Explanation::new(&outcome);
     if let Some(path) = &outputs.history {
         write_file(path, &explanation.transcript.to_string())?;

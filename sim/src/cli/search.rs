@@ -88,7 +88,8 @@ impl Search {
     pub(super) fn execute(self) -> Result<u8> {
         let jobs = self.jobs.unwrap_or_else(all_cores);
         let start = now();
-        let (deadline, interrupt) = (deadline(self.minutes), Interrupt::install());
+        let deadline = deadline(self.minutes);
+        let interrupt = Interrupt::install();
         let mut progress = Progress {
             search: &self,
             bar: bar(self.seeds.count()),
@@ -172,7 +173,8 @@ impl Progress<'_> {
         let failed: usize = self.stats.failed.values().map(Vec::len).sum();
         let failures = if failed == 0 { String::new() } else { format!(", {} failed", counted(failed, "seed")) };
         let hours = self.stats.simulated.as_secs_f64() / 3600.0;
-        let (reached, probes) = (self.stats.coverage.probes.probes_hit(), PROBES.len());
+        let reached = self.stats.coverage.probes.probes_hit();
+        let probes = PROBES.len();
         self.bar.set_message(format!("{hours:.2} h simulated, {reached}/{probes} probes{failures}"));
         let Some(failure) = &summary.failure else { return Ok(ControlFlow::Continue(())) };
         self.report_failure(failure)?;

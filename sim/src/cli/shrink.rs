@@ -41,7 +41,9 @@ impl Shrink {
             bail!("{}: the plan passes, so there is nothing to shrink", self.plan.display());
         };
         eprintln!("{}\n{}", failure.kind, size(&original));
-        let (start, until, terminal) = (now(), deadline(self.minutes), io::stderr().is_terminal());
+        let start = now();
+        let until = deadline(self.minutes);
+        let terminal = io::stderr().is_terminal();
         let mut smallest = original;
         let on_progress = |progress: &ShrinkProgress| {
             if progress.plan != smallest {

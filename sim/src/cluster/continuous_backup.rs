@@ -91,7 +91,8 @@ async fn restore_to(
     point: RestorePoint,
     settings: &Settings,
 ) -> Result<RestoredPoint, String> {
-    let (disks, options) = (vec![Arc::new(drive.attach()) as _], RestoreOptions::default());
+    let disks = vec![Arc::new(drive.attach()) as _];
+    let options = RestoreOptions::default();
     let restored =
         restore_point(store, (point, &mut timeline), disks, options, settings.work_limits, &mut |_| {}).await;
     restored.map_err(|error| format!("cannot restore {point:?}: {error}"))
@@ -112,7 +113,8 @@ async fn read_back(
     }
     let original = |id| store.cluster().id_base().apply(state.id_base().strip(Id(id))).0;
     contents.iter_mut().for_each(|message| message.registration = original(message.registration));
-    let (cluster, is_due) = (store.cluster().0, state.next_due() == Some(Time(0)));
+    let cluster = store.cluster().0;
+    let is_due = state.next_due() == Some(Time(0));
     Ok(Restored { cluster, applied: point.index, digest: point.state_digest, contents, is_due })
 }
 
@@ -136,7 +138,8 @@ async fn tiered_contents(store: &Store, state: &StateMachine) -> Result<Vec<Stor
 
 /// Removes, truncates or flips a bit in up to three objects, mostly recent ones. Returns their names.
 fn damage(objects: &mut Objects) -> BTreeSet<String> {
-    let (mut random, mut damaged) = (runtime::rng(), BTreeSet::new());
+    let mut random = runtime::rng();
+    let mut damaged = BTreeSet::new();
     for _ in 0..random.random_range(0..=3) {
         let kind = ["/snapshots/", "/snapshots/", "/manifests/", "/log/", "/topics/"][random.random_range(0..5)];
         let candidates = objects.keys().rev().filter(|name| name.contains(kind) && !damaged.contains(*name));
@@ -178,8 +181,8 @@ async fn check_damage(
 ) -> Result<(), String> {
     let damaged = damage(&mut objects);
     let store = Store::new(Arc::new(SimObjectStore::with(objects)), None, whole.cluster());
-    let (point, drive) =
-        (RestorePoint::Index(latest.index), Drive::new("a restored server", runtime::rng().random(), 0..=0));
+    let point = RestorePoint::Index(latest.index);
+    let drive = Drive::new("a restored server", runtime::rng().random(), 0..=0);
     let attempt = restore_to(&drive, &store, Timeline::load(&store).await.map_err(to_message)?, point, settings).await;
     let is_restorable = attempt.is_ok();
     let restored = match attempt {
@@ -195,7 +198,8 @@ async fn check_damage(
     if (restored.index, restored.state_digest) != (latest.index, latest.state_digest) {
         return Err(format!("damage to {damaged:?} has changed the state"));
     }
-    let (scratch, only_latest) = (Drive::new("scratch space", 0, 0..=0), runtime::rng().random_bool(0.7));
+    let scratch = Drive::new("scratch space", 0, 0..=0);
+    let only_latest = runtime::rng().random_bool(0.7);
     let verified = verify(&store, Arc::new(scratch.attach()), only_latest, settings.work_limits, &mut |_| {}).await;
     let verified @ Verified { losses, mismatches, .. } = &verified.map_err(to_message)?;
     let is_right = mismatches.is_empty()

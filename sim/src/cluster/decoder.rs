@@ -119,7 +119,9 @@ impl FrameInterpreter {
                 format!("Send #{sequence} to {to} ({} B){again}", content.len())
             }
             Command::SendBatch { producer, sequence, groups, sizes, .. } => {
-                let (mut rest, mut again, mut last) = (content.clone(), "", sequence);
+                let mut rest = content.clone();
+                let mut again = "";
+                let mut last = sequence;
                 for (index, size) in (0..).zip(sizes) {
                     last = Sequence(sequence.0.saturating_add(index));
                     let one = rest.split_to(rest.len().min(size as usize));
@@ -252,7 +254,9 @@ impl FrameInterpreter {
     }
 
     fn deliver(&mut self, inbox: RegistrationId, epoch: u64, deliveries: &[Delivery], content: &[u8]) -> FrameSummary {
-        let (mut rest, mut sends, mut parts) = (content, Vec::new(), Vec::new());
+        let mut rest = content;
+        let mut sends = Vec::new();
+        let mut parts = Vec::new();
         for delivery in deliveries {
             let (content, after) = rest.split_at(rest.len().min(delivery.content_bytes as usize));
             rest = after;
@@ -329,7 +333,8 @@ impl FrameInterpreter {
                 let committed = index(committed);
                 let (sort, text) = match (entries.first(), entries.last()) {
                     (Some(first), Some(last)) => {
-                        let (range, content) = (first.index..=last.index, self.entries(&entries, &mut sends));
+                        let range = first.index..=last.index;
+                        let content = self.entries(&entries, &mut sends);
                         (
                             Traffic::Append,
                             format!("Append term {term} entries {range:?}, committed {committed}: {content}"),

@@ -279,7 +279,8 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
         settings.checkpoint.open_files = 2;
         // A block holds a few records, and a merge takes several steps.
         (settings.checkpoint.block_bytes, settings.checkpoint.sorted_file_bytes) = plan.sorted_sizes();
-        (settings.checkpoint.filter_page_bytes, settings.checkpoint.batch_bytes) = (32, plan.sorted_sizes().0 * 8);
+        settings.checkpoint.filter_page_bytes = 32;
+        settings.checkpoint.batch_bytes = plan.sorted_sizes().0 * 8;
     }
     settings.max_pending_bytes = usize::try_from(plan.mix.max_pending_bytes).unwrap_or(usize::MAX);
     settings.batch_commands = usize::try_from(plan.mix.max_batch).unwrap_or(usize::MAX);

@@ -52,7 +52,8 @@ pub(super) async fn restart(
         Err(error) => return Err(error.to_string()),
     };
     let Some(identity) = directory.identity() else { return Ok(Recovery::Unjoined) };
-    let (replica_id, here) = (identity.replica_id, disk.clone());
+    let replica_id = identity.replica_id;
+    let here = disk.clone();
     let starting = async {
         let stored = broker::RecoveredState::open(disk.clone(), &settings, directory.restore_info(), identity).await?;
         recover(stored, disk, &settings, replica_id, is_committed).await
@@ -75,7 +76,8 @@ pub(super) async fn restart(
 /// Returns a description of the mismatch, or of an I/O error.
 pub(super) fn quarantine(mut directory: DataDirectory, disk: Arc<dyn Disk>, reason: &str) -> Result<(), String> {
     let identity_of = |directory: &DataDirectory| {
-        let (identity, seed) = (directory.identity().cloned(), directory.restore_info().copied());
+        let identity = directory.identity().cloned();
+        let seed = directory.restore_info().copied();
         (directory.disk_id(), identity, seed, directory.has_quarantined_data())
     };
     directory.quarantine(reason).map_err(|error| error.to_string())?;
@@ -115,7 +117,8 @@ async fn recover(
         let digest = digest_after_snapshot_transfer(&store.checkpoint, settings)?;
         states.push(StateDigest { digest, ..state });
     }
-    let (mut log, mut state_machine) = (LogStore::new(log, store.failure.clone())?, StateMachineHandle(store.clone()));
+    let mut log = LogStore::new(log, store.failure.clone())?;
+    let mut state_machine = StateMachineHandle(store.clone());
     // Initialize storage the same way openraft does.
     let mut helper = StorageHelper::new(&mut log, &mut state_machine).with_id(replica_id);
     let (initial, event) = OfflineRuntime::capture_event("log.opened", helper.get_initial_state()).await;
@@ -150,7 +153,8 @@ pub(super) fn verify(checkpoint: &Checkpoint) -> io::Result<()> {
 fn digest_after_snapshot_transfer(checkpoint: &Checkpoint, settings: &Settings) -> io::Result<u64> {
     let disk = Arc::new(Drive::new("another server", 0, 0..=0).attach());
     let target = Checkpoint::open_with(disk, settings.checkpoint)?;
-    let (snapshot, mut writer) = (checkpoint.snapshot()?, target.snapshot_writer()?);
+    let snapshot = checkpoint.snapshot()?;
+    let mut writer = target.snapshot_writer()?;
     let bytes = 1 << runtime::rng().random_range(8..20);
     let mut after = None;
     while !writer.is_complete() {
@@ -188,7 +192,8 @@ pub(super) fn contents(state: &StateMachine, checkpoint: &Checkpoint) -> io::Res
             for delivery in pending.deliveries.iter() {
                 let content;
                 (content, rest) = rest.split_at(delivery.content_bytes as usize);
-                let (registration, offset) = (client.registration.0, delivery.offset.0);
+                let registration = client.registration.0;
+                let offset = delivery.offset.0;
                 found.push(StoredMessage { registration, offset, digest: xxh3_64(content) });
             }
         }

@@ -93,7 +93,8 @@ async fn check_pause(backup: &[u8], settings: &Settings) -> Result<(), String> {
     let state = &mut stored.state_machine;
     let messages = |state: &StateMachine| (state.totals().backlog, state.totals().messages, state.tiered_bytes());
     settle(state)?;
-    let (before, entry) = (messages(state), encode_entry(state.stamp().plus_ms(365 * 86_400_000), &[]));
+    let before = messages(state);
+    let entry = encode_entry(state.stamp().plus_ms(365 * 86_400_000), &[]);
     // These entries have no `Tick`. That closes idle producers, whose receipts then become messages.
     for _ in 0..16 {
         state.apply_entry(state.applied() + 1, &entry, &mut |_| {}).map_err(to_message)?;
@@ -149,7 +150,9 @@ fn file(bytes: &[u8]) -> Result<Arc<dyn File>, String> {
 
 /// Reads and verifies the old cluster's records directly from the backup.
 fn read(backup: &[u8]) -> Result<(Header, Arc<MemoryStore>), String> {
-    let (mut parser, mut header, mut records) = (Parser::default(), None, Vec::<(Bytes, Bytes)>::new());
+    let mut parser = Parser::default();
+    let mut header = None;
+    let mut records = Vec::<(Bytes, Bytes)>::new();
     parser.feed(backup);
     while let Some(part) = parser.next_part().map_err(to_message)? {
         match part {
@@ -166,7 +169,8 @@ fn read(backup: &[u8]) -> Result<(Header, Arc<MemoryStore>), String> {
 
 /// Flips a bit in the backup or truncates it, and expects verification to fail.
 fn check_corruption_is_detected(backup: &[u8]) -> Result<(), String> {
-    let (mut random, mut corrupted) = (runtime::rng(), backup.to_vec());
+    let mut random = runtime::rng();
+    let mut corrupted = backup.to_vec();
     let at = random.random_range(0..backup.len());
     let how = if random.random_bool(0.8) {
         corrupted[at] ^= 1 << random.random_range(0..8);
@@ -187,7 +191,8 @@ fn bootstrap_cluster(directory: &mut DataDirectory, settings: &Settings) -> std:
     let server = ServerAddress { name: name.clone(), address: settings.address().to_owned() };
     let members = vec![BootstrapMember { server, replica_id: 1, disk: directory.disk_id() }];
     let bootstrap = BootstrapRecord { members, settings: Default::default(), created_at: Default::default() };
-    let (cluster, bootstrap) = (ClusterId(runtime::rng().random()), Some(bootstrap));
+    let cluster = ClusterId(runtime::rng().random());
+    let bootstrap = Some(bootstrap);
     let identity = Identity { cluster, name, replica_id: 1, bootstrap };
     directory.set_identity(identity.clone())?;
     Ok(identity)
@@ -260,7 +265,8 @@ fn compare_queues(namespace: NamespaceId, before: &StateMachine, after: &StateMa
     let queues = |state| {
         Vec::from_iter(listings::queues(state, namespace).into_iter().map(|queue| {
             let messages = single_messages(listings::queued(state, namespace, &queue.name));
-            let (id, stats) = (renewed(queue.id, state, before), Stats { consumers: 0, ..queue.stats });
+            let id = renewed(queue.id, state, before);
+            let stats = Stats { consumers: 0, ..queue.stats };
             // Whether all have declined a job depends on the connected consumers.
             (QueueInfo { id, stats, declined_by_all: 0, ..queue }, messages)
         }))
@@ -297,7 +303,8 @@ fn compare_inboxes(
     before: &StateMachine,
     after: &StateMachine,
 ) -> Result<(), String> {
-    let (name, id) = (&client.name, client.registration);
+    let name = &client.name;
+    let id = client.registration;
     let (Some(old), Some(new)) = (before.consumer(id), after.consumer(renewed(id, before, after))) else {
         return Err(format!("{name} has no inbox"));
     };

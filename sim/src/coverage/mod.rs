@@ -65,7 +65,8 @@ impl Executed {
 
     /// Returns the calls that succeeded.
     fn count_results<'a>(&mut self, history: &'a History) -> Vec<&'a Call> {
-        let (mut open, mut succeeded) = (BTreeMap::new(), Vec::new());
+        let mut open = BTreeMap::new();
+        let mut succeeded = Vec::new();
         for entry in &history.entries {
             match &entry.observation {
                 Observation::Called(call) => drop(open.insert(call.id, &**call)),

@@ -59,7 +59,8 @@ impl Executed {
         let all = all_aspects();
         let runs = |one: &Aspect, other: &Aspect| self.pairs.get(&(*one, *other)).copied().unwrap_or(0);
         let pairs = all.iter().flat_map(|one| all.range(one..).skip(1).map(move |other| (one, other)));
-        let (mut results, mut impossible) = (Section::default(), Section::default());
+        let mut results = Section::default();
+        let mut impossible = Section::default();
         for (name, exceptions) in OPERATIONS {
             for class in Class::VARIANTS {
                 let count = self.results.get(&(*name, *class)).copied().unwrap_or(0);

@@ -43,7 +43,8 @@ impl Network for SimNetwork {
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let (_, port) = split_address(address)?;
-            let (index, host) = (context::expect(Context::current), current_host());
+            let index = context::expect(Context::current);
+            let host = current_host();
             let (id, port) =
                 sockets(|sockets| sockets.listen(index, port)).map_err(|e| with_context(e, "listen on", address))?;
             let address = format!("{host}:{port}");
@@ -55,7 +56,8 @@ impl Network for SimNetwork {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
         Box::pin(async move {
             let (name, port) = split_address(address)?;
-            let (index, host) = (context::expect(Context::current), current_host());
+            let index = context::expect(Context::current);
+            let host = current_host();
             trace(&host, &Event::new("net.connect", address, &[]));
             let failed = |error| with_context(error, "connect to", address);
             let (id, label) = sockets(|sockets| sockets.connect(index, name, port)).map_err(failed)?;
@@ -192,7 +194,8 @@ impl Reader {
 
 impl AsyncRead for Reader {
     fn poll_read(self: Pin<&mut Self>, task: &mut TaskContext<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (this, before) = (self.get_mut(), buffer.filled().len());
+        let this = self.get_mut();
+        let before = buffer.filled().len();
         let result = ready!(sockets(|sockets| sockets.poll_read(this.half.socket.id, task.waker(), buffer)));
         match result {
             Ok(()) if buffer.filled().len() > before => {

@@ -122,7 +122,8 @@ impl SimObjectStore {
         while let Some(((_, number), (mount_point, change))) =
             state.pending.first_entry().filter(|first| first.key().0 <= now).map(|first| first.remove_entry())
         {
-            let (is_mounted, objects) = (mount_point.is_none(), state.objects_in(mount_point));
+            let is_mounted = mount_point.is_none();
+            let objects = state.objects_in(mount_point);
             let (kind, name, is_done) = match change {
                 Change::Create(name, _) if objects.contains_key(&name) => ("store.exists", name, false),
                 Change::Create(name, bytes) | Change::Replace(name, bytes) => {
@@ -154,9 +155,13 @@ impl SimObjectStore {
                         }
                         StoreFault::Errors(rate) if !treatment.fails && rng.random_bool(rate.probability()) => {
                             let late = Duration::from_millis(rng.random_range(0..=LATE_EFFECT_MS));
-                            (treatment.fails, treatment.effect_after) = (true, rng.random_bool(0.5).then_some(late));
+                            treatment.fails = true;
+                            treatment.effect_after = rng.random_bool(0.5).then_some(late);
                         }
-                        StoreFault::Down => (treatment.fails, treatment.effect_after) = (true, None),
+                        StoreFault::Down => {
+                            treatment.fails = true;
+                            treatment.effect_after = None;
+                        }
                         StoreFault::Errors(_) | StoreFault::Full | StoreFault::Unmounted => {}
                     }
                 }
@@ -174,7 +179,8 @@ impl SimObjectStore {
     }
 
     async fn read<T>(&self, read: impl FnOnce(&Objects) -> io::Result<T>) -> io::Result<T> {
-        let (treatment, start) = (self.draw_treatment(), now());
+        let treatment = self.draw_treatment();
+        let start = now();
         self.wait(start + treatment.delay / 2).await;
         let mount_point = self.state.lock().mount_point_of(&self.server);
         let result = if treatment.fails { Err(failure()) } else { read(self.state.lock().objects_in(mount_point)) };
@@ -191,13 +197,15 @@ impl SimObjectStore {
 
     /// Makes changes, and returns whether all of them have succeeded.
     async fn change(&self, changes: Vec<Change>) -> io::Result<bool> {
-        let (treatment, mut numbers) = (self.draw_treatment(), Vec::new());
+        let treatment = self.draw_treatment();
+        let mut numbers = Vec::new();
         let due = now() + treatment.delay;
         if let Some(after) = treatment.effect_after {
             let mut state = self.state.lock();
             for change in changes {
                 state.changes += 1;
-                let (number, mount_point) = (state.changes, state.mount_point_of(&self.server));
+                let number = state.changes;
+                let mount_point = state.mount_point_of(&self.server);
                 state.pending.insert((due + after, number), (mount_point, change));
                 numbers.push(number);
             }
@@ -245,7 +253,8 @@ impl ObjectStore for SimObjectStore {
     }
 
     fn list(&self, directory: &str, after: &str) -> BoxFuture<'_, io::Result<Vec<ObjectInfo>>> {
-        let (prefix, after) = (format!("{directory}/"), after.to_owned());
+        let prefix = format!("{directory}/");
+        let after = after.to_owned();
         Box::pin(self.read(move |objects| {
             let within = objects.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
             let step = if self.is_lax && !after.is_empty() { 2 } else { 1 };

@@ -103,7 +103,8 @@ impl runtime::Runtime for OfflineRuntime {
         let event = event();
         with(|state| {
             if state.awaited_kind == Some(event.kind()) {
-                (state.awaited_kind, state.captured) = (None, Some(event));
+                state.awaited_kind = None;
+                state.captured = Some(event);
             }
         });
     }

@@ -126,7 +126,8 @@ async fn wait_for_disk(cost: DiskCost) {
         return wait(cost.total).await;
     }
     let (started, speedup) = context::expect(|run| (run.elapsed(), run.disk_speedup()));
-    let (finished, speedup) = (Box::pin(wait(cost.total)), Box::pin(speedup.raised()));
+    let finished = Box::pin(wait(cost.total));
+    let speedup = Box::pin(speedup.raised());
     if let Either::Right(_) = select(finished, speedup).await {
         let left = (started + cost.total).saturating_sub(context::expect(Context::elapsed));
         wait(left.mul_f64(1.0 - cost.slowed.div_duration_f64(cost.total))).await;

@@ -166,7 +166,8 @@ impl Run<'_> {
     }
 
     fn finding(&self, kind: &str, sentence: String, at: Duration, subjects: &[Subject]) -> Finding {
-        let (mut involved, mut about) = (BTreeSet::new(), Vec::new());
+        let mut involved = BTreeSet::new();
+        let mut about = Vec::new();
         for (rank, subject) in subjects.iter().enumerate() {
             let (name, tags) = self.resolve(subject);
             let concerns = |line: &Line| !line.tags.is_disjoint(&tags);
@@ -264,7 +265,8 @@ fn names_in(lines: &[Line], selected: &BTreeSet<usize>) -> BTreeSet<Tag> {
 }
 
 fn with_parents(lines: &[Line], selected: impl Iterator<Item = usize>) -> BTreeSet<usize> {
-    let (mut all, mut pending) = (BTreeSet::new(), Vec::from_iter(selected));
+    let mut all = BTreeSet::new();
+    let mut pending = Vec::from_iter(selected);
     while let Some(n) = pending.pop() {
         if all.insert(n) {
             pending.extend(&lines[n].parents);

@@ -68,7 +68,10 @@ pub struct Line {
 
 impl Line {
     fn new(at: Duration, origin: Origin, who: impl Into<String>, text: String) -> Self {
-        let (operation, namespace, tags, parents) = Default::default();
+        let operation = Default::default();
+        let namespace = Default::default();
+        let tags = Default::default();
+        let parents = Default::default();
         Self { at, origin, who: who.into(), text, operation, namespace, tags, parents }
     }
 
@@ -300,7 +303,8 @@ fn describe_cause(cause: &Cause) -> Option<(String, BTreeSet<Tag>)> {
 
 fn describe_command(applied: &restante_model::Applied) -> (String, BTreeSet<Tag>) {
     let (command, mut content) = applied.command();
-    let (mut text, mut tags) = (brief(&command), names(applied.actor.namespace, &command));
+    let mut text = brief(&command);
+    let mut tags = names(applied.actor.namespace, &command);
     if let Command::Operate { operation: Operation::Access(change), .. } = &command {
         tags = strings(change).into_iter().map(|name| Tag::Access(applied.actor.namespace, name)).collect();
     }

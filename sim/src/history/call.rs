@@ -162,7 +162,12 @@ pub struct SessionOptions {
 impl SessionOptions {
     /// Resumes or starts the session of `client`, without a will or any limit.
     pub fn plain(client: Name, expiry_s: u32) -> Self {
-        let (is_clean, will, keep_alive_s, receive_maximum, max_packet_bytes, is_bridge) = Default::default();
+        let is_clean = Default::default();
+        let will = Default::default();
+        let keep_alive_s = Default::default();
+        let receive_maximum = Default::default();
+        let max_packet_bytes = Default::default();
+        let is_bridge = Default::default();
         Self {
             client: Some(client),
             is_clean,

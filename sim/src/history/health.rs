@@ -49,7 +49,8 @@ impl Health {
 
     /// How much of the time up to `until` required progress, summed over the clients.
     pub fn required_time(&self, plan: &Plan, until: Duration) -> RequiredTime {
-        let (until, bound) = (until.min(self.end), plan.liveness_bound());
+        let until = until.min(self.end);
+        let bound = plan.liveness_bound();
         let fast = self.required.iter().filter(|((pace, _), _)| *pace == Pace::Fast).flat_map(|(_, periods)| periods);
         let lengths = fast.map(|it| it.end.min(until).saturating_sub(it.start));
         RequiredTime {

@@ -140,12 +140,14 @@ impl Journal {
     /// Appends an entry to the history and to the trace.
     pub fn write(&self, process: &Process, observation: Observation) {
         let at = context::with(|run| {
-            let (text, fields) = (format!("{observation:?}"), [("life", u64::from(process.generation))]);
+            let text = format!("{observation:?}");
+            let fields = [("life", u64::from(process.generation))];
             run.trace(&Event { kind: (&observation).into(), subject: "", fields: &fields, text: &text });
             run.elapsed()
         });
         let history = &mut self.0.lock().history;
-        let (at, applied) = (at.unwrap_or_default(), history.ledger.len());
+        let at = at.unwrap_or_default();
+        let applied = history.ledger.len();
         history.entries.push(Entry { at, applied, process: process.clone(), observation });
     }
 
@@ -169,12 +171,14 @@ impl Journal {
     /// Records a decision of a gate, or an event that may explain a failure of the servers.
     pub(crate) fn record_event(&self, Observed { host, at, event, local_ms, .. }: &Observed) {
         use restante_runtime::Event as E;
-        let (History { decisions, server_events, .. }, server) = (&mut self.0.lock().history, host.to_string());
+        let History { decisions, server_events, .. } = &mut self.0.lock().history;
+        let server = host.to_string();
         match event {
             E::Gate { remote, decision } => {
                 let owner = context::expect(|run| run.socket_records.borrow()[remote].owner);
                 let (decision, _) = restante_proto::wire::frame::decode(decision).expect("a server has encoded it");
-                let (remote, connection) = (remote.clone(), owner.map(CallId));
+                let remote = remote.clone();
+                let connection = owner.map(CallId);
                 let decided =
                     Decided { at: *at, server, local_ms: *local_ms, remote, connection, evicted: None, decision };
                 // Servers run through a tick one after another, so their events do not arrive in the order of time.

@@ -35,7 +35,8 @@ impl Plan {
     ///
     /// If all syncs are very slow, the bootstrap takes longer than the first four steps, and counts instead.
     pub fn liveness_bound(&self) -> Duration {
-        let (client, election) = (shipped_client(), self.longest_election_timeout());
+        let client = shipped_client();
+        let election = self.longest_election_timeout();
         let detection = shipped_server().disk_stall_timeout.max(2 * election);
         let dispensable = self.servers.len() - self.voters.get().min(self.servers.len()).div_ceil(2);
         let failover = client.heartbeat_timeout + client.connect_timeout * dispensable as u32;

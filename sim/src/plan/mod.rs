@@ -64,7 +64,8 @@ impl From<Millis> for Duration {
 
 impl fmt::Display for Millis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, rest) = (self.0 / 1000, self.0 % 1000);
+        let seconds = self.0 / 1000;
+        let rest = self.0 % 1000;
         match (seconds, rest) {
             (0, 0) => f.write_str("0s"),
             (0, rest) => write!(f, "{rest}ms"),

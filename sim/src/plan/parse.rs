@@ -187,7 +187,8 @@ pub(super) fn range<T: PartialOrd>(
     parse_bound: impl Fn(&str) -> Result<T, String>,
 ) -> Result<RangeInclusive<T>, String> {
     let (from, to) = text.split_once("..").ok_or("expected a range `FROM..TO`")?;
-    let (from, to) = (parse_bound(from)?, parse_bound(to)?);
+    let from = parse_bound(from)?;
+    let to = parse_bound(to)?;
     if from > to { Err("the range ends before it begins".to_owned()) } else { Ok(from..=to) }
 }
 

@@ -11,7 +11,9 @@ const MAJORITY_JUMPS_MAX_MS: u64 = 60_000;
 impl Plan {
     /// Whether the clock faults affect only servers, and fewer than half of the fewest possible voters.
     pub(crate) fn wrong_clocks_are_minority(&self) -> bool {
-        let (mut named, mut leaders, mut removals) = (BTreeSet::new(), 0, 0);
+        let mut named = BTreeSet::new();
+        let mut leaders = 0;
+        let mut removals = 0;
         for interval in &self.faults {
             match &interval.fault {
                 Fault::Clock(ClockFault::Jump { host, .. } | ClockFault::Drift { host, .. }) => {

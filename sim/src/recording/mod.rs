@@ -157,7 +157,8 @@ impl TraceSink for Recorder {
             text: event.text.into(),
         };
         state.record.events.push(recorded);
-        let (ordinal, messages) = (state.record.events.len() as u64, &mut state.record.messages);
+        let ordinal = state.record.events.len() as u64;
+        let messages = &mut state.record.messages;
         if let Some(event) = state.record.events.last() {
             state.connections.on_event(ordinal, event, messages);
         }
@@ -169,7 +170,9 @@ impl TraceSink for Recorder {
         let ordinal = state.record.events.len() as u64 + 1;
         let State { record, connections, decoder } = state;
         connections.on_write(host, &connection, bytes, &mut **decoder, |to, offset, bytes, summary| {
-            let (from, to, connection) = (host.into(), to.into(), connection.clone());
+            let from = host.into();
+            let to = to.into();
+            let connection = connection.clone();
             let message =
                 Message { from, to, connection, sent: at, written: ordinal, read: None, offset, bytes, summary };
             record.messages.push(message);
@@ -179,7 +182,8 @@ impl TraceSink for Recorder {
 
     fn log(&self, at: Duration, host: &str, level: &'static str, line: String) {
         let state = &mut *self.0.borrow_mut();
-        let (host, after) = (host.into(), state.record.events.len() as u64);
+        let host = host.into();
+        let after = state.record.events.len() as u64;
         state.record.logs.push(LogLine { at, after, host, level, text: line });
     }
 }

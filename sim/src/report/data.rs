@@ -163,7 +163,8 @@ fn micros(at: Duration) -> u64 {
 
 impl Data {
     pub(super) fn new(plan: &Plan, outcome: &Outcome, record: &Recording, timeline: &Timeline, command: &str) -> Self {
-        let (mut texts, mut sends) = (Interner::<&str>::default(), Interner::<Label>::default());
+        let mut texts = Interner::<&str>::default();
+        let mut sends = Interner::<Label>::default();
         let mut left_out = Vec::new();
         let focus_at = timeline.explanation.findings.first().map(|finding| finding.at);
         let shown = select_messages(record, focus_at, &mut left_out);
@@ -171,7 +172,8 @@ impl Data {
         let expected =
             outcome.simulated.saturating_sub(Duration::from(*plan.latency.end()) + Duration::from_millis(20));
         let mut messages = Messages::default();
-        let (mut sent, mut written) = (DeltaEncoder::default(), DeltaEncoder::default());
+        let mut sent = DeltaEncoder::default();
+        let mut written = DeltaEncoder::default();
         for message in shown {
             let (Some(from), Some(to)) = (timeline.lane(&message.from), timeline.lane(&message.to)) else { continue };
             let took = message.read.map(|(at, _)| micros(at.saturating_sub(message.sent)));
@@ -190,7 +192,8 @@ impl Data {
             messages.read.push(message.read.map_or(0, |(_, ordinal)| ordinal.saturating_sub(message.written)));
         }
         let mut moments = Moments::default();
-        let (mut at, mut ordinal) = (DeltaEncoder::default(), DeltaEncoder::default());
+        let mut at = DeltaEncoder::default();
+        let mut ordinal = DeltaEncoder::default();
         for moment in &timeline.moments {
             moments.at.push(at.encode(micros(moment.at)));
             moments.lane.push(moment.lane.map_or(-1, |lane| lane as i64));
@@ -255,7 +258,8 @@ fn select_messages<'a>(record: &'a Recording, focus: Option<Duration>, left_out:
     if messages.len() > MESSAGES_MAX {
         let middle = focus.map_or(messages.len(), |at| messages.partition_point(|message| message.sent <= at));
         let range = window_around(middle, messages.len(), MESSAGES_MAX);
-        let (from, to) = (messages[range.start].sent.as_secs_f64(), messages[range.end - 1].sent.as_secs_f64());
+        let from = messages[range.start].sent.as_secs_f64();
+        let to = messages[range.end - 1].sent.as_secs_f64();
         left_out.push(format!("{} messages before {from:.3} s or after {to:.3} s", messages.len() - range.len()));
         messages = messages[range].to_vec();
     }
@@ -311,9 +315,11 @@ mod tests {
 
     #[test]
     fn packed_lines_match_trace() {
-        let (recorder, mut trace) = (Recorder::new(Box::new(SizeDecoder)), Trace::new(TraceOutput::ring(usize::MAX)));
+        let recorder = Recorder::new(Box::new(SizeDecoder));
+        let mut trace = Trace::new(TraceOutput::ring(usize::MAX));
         for n in 0..=2 * LINES_PER_CHUNK as u64 {
-            let (at, fields) = (Duration::from_millis(n), [("offset", n)]);
+            let at = Duration::from_millis(n);
+            let fields = [("offset", n)];
             recorder.add(at, "a", &Event::new("disk.write", "log", &fields));
             trace.add(at, "a", &Event::new("disk.write", "log", &fields));
         }

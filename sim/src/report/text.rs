@@ -76,7 +76,8 @@ fn write_header(out: &mut dyn Write, plan: &Plan, outcome: &Outcome) -> io::Resu
         [] => "no server".to_owned(),
     };
     let Plan { seed, clients, operations, duration, .. } = plan;
-    let (clients, operations) = (counted(clients, "client"), counted(operations, "operation"));
+    let clients = counted(clients, "client");
+    let operations = counted(operations, "operation");
     let faults = if plan.faults.is_empty() { "without" } else { "with" };
     writeln!(out, "Seed {seed}: {servers}; {clients} with {operations}; {duration} {faults} faults.")?;
     writeln!(
@@ -108,7 +109,8 @@ fn write_line(out: &mut dyn Write, mark: char, timeline: &Timeline, moment: &Mom
         Kind::Warned => format!("warns: {}", moment.text),
         _ => moment.text.clone(),
     };
-    let (at, ordinal) = (moment.at.as_secs_f64(), moment.ordinal);
+    let at = moment.at.as_secs_f64();
+    let ordinal = moment.ordinal;
     writeln!(out, "{mark}{at:>8.3} {ordinal:>8}  {host:<9} {text}")
 }
 
@@ -164,7 +166,10 @@ impl Printer<'_> {
             return Ok(());
         }
         let delivery = message.read.map_or("never read".to_owned(), |(at, _)| format!("read {:.3}", at.as_secs_f64()));
-        let (at, ordinal, from, to) = (message.sent.as_secs_f64(), message.written, &message.from, &message.to);
+        let at = message.sent.as_secs_f64();
+        let ordinal = message.written;
+        let from = &message.from;
+        let to = &message.to;
         writeln!(self.out, " {at:>8.3} {ordinal:>8}  {from:<9} -> {to}: {} ({delivery})", message.summary.text)
     }
 

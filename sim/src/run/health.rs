@@ -54,7 +54,8 @@ pub(super) struct HealthRecorder {
 
 impl HealthRecorder {
     pub(super) fn new(plan: &Plan) -> Self {
-        let (servers, clients) = (plan.server_hosts().into_iter().collect(), plan.client_names());
+        let servers = plan.server_hosts().into_iter().collect();
+        let clients = plan.client_names();
         Self {
             is_stale: true,
             servers,
@@ -96,7 +97,8 @@ impl HealthRecorder {
 
     /// Forgets the memberships that this entry supersedes or overwrites.
     fn on_commit(&mut self, index: u64, term: u64) {
-        let (count, is_membership) = (self.memberships.len(), self.memberships.contains_key(&(index, term)));
+        let count = self.memberships.len();
+        let is_membership = self.memberships.contains_key(&(index, term));
         self.memberships.retain(|id, _| if id.0 < index { !is_membership } else { id.0 > index || id.1 == term });
         self.is_stale |= self.applied.replace(index).is_none() || self.memberships.len() < count;
     }

@@ -207,14 +207,22 @@ impl Runner<'_> {
             stopped: false,
             restart_at: None,
         };
-        let (index, generation, ended, signal) =
-            (host.index, host.generation.clone(), host.ended.clone(), host.shutdown.clone());
-        let (start, retirement, rejoins) = (host.start.clone(), host.retired.clone(), host.rejoins.clone());
+        let index = host.index;
+        let generation = host.generation.clone();
+        let ended = host.ended.clone();
+        let signal = host.shutdown.clone();
+        let start = host.start.clone();
+        let retirement = host.retired.clone();
+        let rejoins = host.rejoins.clone();
         if !self.plan.spares.contains(&name) {
             start.raise();
         }
-        let (scenario, context, admin_tasks) = (self.scenario, self.context, self.admin_tasks.clone());
-        let (plan, journal, stages) = (self.plan.clone(), self.journal.clone(), self.stages.clone());
+        let scenario = self.scenario;
+        let context = self.context;
+        let admin_tasks = self.admin_tasks.clone();
+        let plan = self.plan.clone();
+        let journal = self.journal.clone();
+        let stages = self.stages.clone();
         let store =
             (drive.is_some() && plan.mix.object_bytes > 0).then(|| self.object_store.store.for_server(&name, &plan));
         self.sim.host(name.clone(), move || {
@@ -299,8 +307,10 @@ impl Runner<'_> {
             }
             return;
         }
-        let (name, index, drive, generation) =
-            (host.name.clone(), host.index, host.drive.clone(), host.generation.get());
+        let name = host.name.clone();
+        let index = host.index;
+        let drive = host.drive.clone();
+        let generation = host.generation.get();
         assert_eq!(self.context.current(), RUNNER, "faults must be injected between steps");
         let kind = if end == Termination::Killed { "host.killed" } else { "host.power_cut" };
         self.context.trace_as(&name, &Event::new(kind, "", &[("life", u64::from(generation))]));

@@ -102,7 +102,8 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome 
         let text = panic.downcast_ref::<String>().cloned();
         Err(Verdict::Harness(text.unwrap_or_else(|| "the simulator panicked".to_owned())))
     });
-    let (faults, simulated) = (runner.faults.started(), runner.sim.elapsed());
+    let faults = runner.faults.started();
+    let simulated = runner.sim.elapsed();
     let is_drained = journal.last_applied().is_some_and(|it| it.state.servers.members.values().any(|it| it.drained));
     let health = std::mem::take(&mut runner.health).finish(&faults, is_drained, simulated);
     let sockets = context.socket_records.take();
@@ -229,7 +230,8 @@ impl Runner<'_> {
     /// Runs the plan's idle period, with no sends and no faults.
     fn run_idle_period(&mut self) -> Result<(), Verdict> {
         let idle = Duration::from_millis(self.plan.mix.idle_period_ms);
-        let (settled, until) = (self.sim.elapsed() + IDLE_SETTLE_TIME.min(idle), self.sim.elapsed() + idle);
+        let settled = self.sim.elapsed() + IDLE_SETTLE_TIME.min(idle);
+        let until = self.sim.elapsed() + idle;
         while self.sim.elapsed() < until {
             self.is_idle = self.sim.elapsed() >= settled;
             self.step()?;
@@ -282,7 +284,8 @@ impl Runner<'_> {
 
     /// An AMQP connection may remain only while its socket is half open, because TCP keepalive is not simulated.
     fn check_connections_ended(&self) -> Result<(), String> {
-        let (last, sockets) = (self.journal.last_applied(), self.context.socket_records.borrow());
+        let last = self.journal.last_applied();
+        let sockets = self.context.socket_records.borrow();
         let mut labels = last.iter().flat_map(|it| it.state.connections.values()).map(|it| &it.label);
         let stale = labels.find(|label| sockets.get(&label.peer).is_none_or(|it| it.closed < Duration::MAX));
         stale.map_or(Ok(()), |label| Err(format!("an AMQP connection outlives its socket: {}", label.name)))
@@ -340,12 +343,16 @@ impl Runner<'_> {
     /// A consumer that takes one message at a time may need any number of bounds. That is no livelock as long as the
     /// backlog keeps falling to new lows, which it cannot do for ever.
     fn step_until(&mut self, since: &str, check: impl Fn(&mut Self) -> Result<(), Pending>) -> Result<(), Verdict> {
-        let (start, bound) = (self.sim.elapsed(), self.plan.liveness_bound());
-        let (mut lowest_backlog, mut lowest_at) = (usize::MAX, start);
+        let start = self.sim.elapsed();
+        let bound = self.plan.liveness_bound();
+        let mut lowest_backlog = usize::MAX;
+        let mut lowest_at = start;
         while let Err(Pending { violation, advanced }) = check(self) {
-            let (now, backlog) = (self.sim.elapsed(), self.backlog());
+            let now = self.sim.elapsed();
+            let backlog = self.backlog();
             if backlog < lowest_backlog {
-                (lowest_backlog, lowest_at) = (backlog, now);
+                lowest_backlog = backlog;
+                lowest_at = now;
             }
             let is_stalled = now > advanced.max(start) + bound;
             if is_stalled || now > lowest_at + bound * LIVELOCK_BOUNDS {

@@ -40,7 +40,8 @@ fn violation(text: String, now: Duration) -> Verdict {
 impl Runner<'_> {
     /// Checks that an object is durable before its entry is applied, and stays for as long as a topic or a backup needs it.
     pub(super) fn check_objects(&mut self) -> Result<(), Verdict> {
-        let (watched, now) = (&mut self.object_store, self.sim.elapsed());
+        let watched = &mut self.object_store;
+        let now = self.sim.elapsed();
         let Some(last) = (self.plan.mix.object_bytes > 0).then(|| self.journal.last_applied()).flatten() else {
             return Ok(());
         };
@@ -97,7 +98,8 @@ impl Runner<'_> {
         if self.plan.mix.object_bytes == 0 || self.plan.mix.backup_retention_ms == 0 {
             return Ok(());
         }
-        let (seed, now) = (seeded_rng(self.plan.seed, "continuous backup").next_u64(), self.sim.elapsed());
+        let seed = seeded_rng(self.plan.seed, "continuous backup").next_u64();
+        let now = self.sim.elapsed();
         let ledger = self.journal.read(|history| history.ledger.clone());
         let restored = self.scenario.restore_points(self.object_store.store.objects(), &ledger, seed, &self.plan);
         let checked =

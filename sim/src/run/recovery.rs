@@ -162,7 +162,8 @@ impl Runner<'_> {
             {
                 continue;
             }
-            let (changes, seed) = (self.restarts.rng.random_range(0..40), self.restarts.rng.next_u64());
+            let changes = self.restarts.rng.random_range(0..40);
+            let seed = self.restarts.rng.next_u64();
             // Skip disks with earlier damage, which startup would quarantine.
             if let Some(drive) = self.hosts.at(at).drive.as_ref().filter(|drive| drive.is_undamaged()) {
                 drive.copy_before(changes, seed);
@@ -221,7 +222,8 @@ impl Runner<'_> {
         let mut servers = self.hosts.servers();
         servers.retain(|at| self.is_operational(*at));
         let Some(&at) = servers.choose(&mut self.restarts.rng) else { return Ok(()) };
-        let (name, drive) = (self.hosts.at(at).name.clone(), self.hosts.at(at).drive.clone());
+        let name = self.hosts.at(at).name.clone();
+        let drive = self.hosts.at(at).drive.clone();
         let Some(drive) = drive.filter(|_| self.oracle.expect_recovery(&name, false)) else { return Ok(()) };
         let describe = |reason| Verdict::Disagreement(format!("if {name} had been killed after the run: {reason}"));
         match self.recover(&name, &drive.copy_now(self.plan.seed)).map_err(describe)? {

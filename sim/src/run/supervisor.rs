@@ -32,7 +32,8 @@ impl Runner<'_> {
             if blames_disk && disk_at_fault && host.down == 0 {
                 let ended = host.ended.take();
                 host.restart_at = Some(now + RESTART_DELAY);
-                let (name, text) = (host.name.clone(), ended.and_then(Result::err).map(|reason| reason.to_string()));
+                let name = host.name.clone();
+                let text = ended.and_then(Result::err).map(|reason| reason.to_string());
                 let text = text.unwrap_or_default();
                 self.context
                     .trace_as(&name, &Event { kind: "host.disk_failed", subject: "", fields: &[], text: &text });

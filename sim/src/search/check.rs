@@ -93,7 +93,8 @@ impl<'a> Checks<'a> {
     /// # Errors
     /// The shrunk failure of the first seed that fails.
     pub fn try_seeds(&self, first: u64, runs: u32) -> Result<SearchStats, Box<Failure>> {
-        let (mut stats, mut failed) = (SearchStats::default(), None);
+        let mut stats = SearchStats::default();
+        let mut failed = None;
         let run_plan = |plan: &Plan| RunSummary::measure(plan, self.scenario);
         let plans = (0..u64::from(runs)).map(|n| self.scenario.plan_for_seed(first.wrapping_add(n)));
         run_ordered(plans, self.jobs, run_plan, |_, summary| {

@@ -34,7 +34,8 @@ pub struct Failure {
 impl Failure {
     /// Returns `None` if the run of `plan` passed.
     pub fn of(plan: &Plan, outcome: &Outcome) -> Option<Self> {
-        let (kind, verdict) = (FailureKind::of(&outcome.verdict)?, outcome.verdict.clone());
+        let kind = FailureKind::of(&outcome.verdict)?;
+        let verdict = outcome.verdict.clone();
         Some(Self { kind, verdict, plan: plan.clone(), explanation: Explanation::new(outcome), shrink_summary: None })
     }
 
@@ -71,7 +72,8 @@ impl Failure {
         // Rerun to get the shrunk plan's own verdict, which may contain additional violations.
         let failure = Self::of(&plan, &run(&plan)).filter(|failure| self.kind.matches(&failure.verdict))?;
         let end = if finished { "nothing smaller fails" } else { "stopped early" };
-        let (from, to) = (size(&self.plan), size(&plan));
+        let from = size(&self.plan);
+        let to = size(&plan);
         let shrunk = format!("Shrunk from {from} to {to} in {tried} runs; {end}.");
         Some(Self { kind: self.kind.clone(), shrink_summary: Some(shrunk), ..failure })
     }

@@ -41,7 +41,10 @@ pub fn run_ordered<I, T>(
     let (results, receiver) = mpsc::channel();
     thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
-            let (items, stop, work, results) = (&items, &stop, &work, results.clone());
+            let items = &items;
+            let stop = &stop;
+            let work = &work;
+            let results = results.clone();
             let thread = move || {
                 while !stop.load(Ordering::Relaxed) {
                     let Some((index, item)) = items.lock().next() else { break };

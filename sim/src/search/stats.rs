@@ -33,7 +33,8 @@ impl RunSummary {
     pub fn measure(plan: &Plan, scenario: &dyn Scenario) -> Self {
         let before = cpu_time();
         let outcome = run(plan, scenario, TraceOutput::Discard);
-        let (failure, simulated) = (Failure::of(plan, &outcome), outcome.simulated);
+        let failure = Failure::of(plan, &outcome);
+        let simulated = outcome.simulated;
         let coverage = Executed::new(plan, &outcome.history, outcome.coverage);
         drop(outcome.history);
         Self { failure, simulated, cpu: cpu_time().saturating_sub(before), coverage }
@@ -76,7 +77,8 @@ impl SearchStats {
 
 impl fmt::Display for SearchStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (cpu, simulated) = (self.cpu.as_secs_f64().max(f64::MIN_POSITIVE), self.simulated.as_secs_f64());
+        let cpu = self.cpu.as_secs_f64().max(f64::MIN_POSITIVE);
+        let simulated = self.simulated.as_secs_f64();
         let speed = self.runs as f64 / cpu;
         writeln!(f, "simulated {simulated:.0} s in {cpu:.1} s of CPU time: {speed:.2} seeds per CPU second")?;
         for (symptom, seeds) in &self.failed {

@@ -42,7 +42,8 @@ impl Strategy for Plans {
     type Value = Plan;
 
     fn new_tree(&self, runner: &mut TestRunner) -> NewTree<Self> {
-        let (seed, other) = (runner.rng().next_u64(), runner.rng().next_u64());
+        let seed = runner.rng().next_u64();
+        let other = runner.rng().next_u64();
         // The lowest bit of the second seed decides whether to cross over.
         let plan = (self.generate)(seed);
         let plan = if other & 1 == 0 { plan } else { crossover(&plan, &(self.generate)(other)) };

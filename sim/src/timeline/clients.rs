@@ -11,12 +11,14 @@ use crate::recording::Recording;
 pub(super) fn moments(lanes: &[Lane], history: &History, transcript: &Transcript, record: &Recording) -> Vec<Moment> {
     let events = (1..).zip(&record.events).filter(|(_, event)| event.kind.starts_with("client."));
     let ordinals: Vec<u64> = events.map(|(ordinal, _)| ordinal).collect();
-    let (mut moments, mut results) = (Vec::new(), BTreeMap::new());
+    let mut moments = Vec::new();
+    let mut results = BTreeMap::new();
     for (n, line) in transcript.lines.iter().enumerate() {
         let preceding = record.events.partition_point(|event| event.at < line.at) as u64;
         let moment = match line.origin {
             Origin::Journal(index) => {
-                let (entry, ordinal) = (&history.entries[index], ordinals.get(index).copied().unwrap_or(preceding));
+                let entry = &history.entries[index];
+                let ordinal = ordinals.get(index).copied().unwrap_or(preceding);
                 let kind = kind_of(&entry.observation, &mut results);
                 Moment::new(line.at, ordinal, find(lanes, &entry.process.client), kind, line.text.clone())
             }

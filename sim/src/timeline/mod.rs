@@ -249,7 +249,8 @@ fn faults(lanes: &[Lane], record: &Recording, end: Duration, moments: &mut Vec<M
             (Kind::FaultEnds, _) => {
                 let began = faults.iter_mut().find(|(_, line, open)| *open && *line == *event.text);
                 if let Some((fault, _, open)) = began {
-                    (fault.to, *open) = (event.at, false);
+                    fault.to = event.at;
+                    *open = false;
                 }
             }
             _ => {}

@@ -89,7 +89,8 @@ pub(super) fn moments(lanes: &[Lane], record: &Recording) -> Vec<Moment> {
             "INFO" => Kind::Logged,
             _ => continue,
         };
-        let (lane, text) = (find(lanes, &logged.host), logged.text.clone());
+        let lane = find(lanes, &logged.host);
+        let text = logged.text.clone();
         moments.push(Moment::new(logged.at, logged.after, lane, kind, text));
     }
     moments
@@ -179,7 +180,9 @@ pub(super) fn spans(lanes: &[Lane], record: &Recording, faults: &[FaultSpan], en
     }
     spans.extend(down.into_iter().map(|(lane, from)| Span { lane, from, to: end, kind: SpanKind::Down }));
     for fault in faults.iter().filter(|fault| fault.kind == "pause") {
-        let (from, to, kind) = (fault.from, fault.to, SpanKind::Paused);
+        let from = fault.from;
+        let to = fault.to;
+        let kind = SpanKind::Paused;
         spans.extend(fault.lanes.iter().map(|lane| Span { lane: *lane, from, to, kind }));
     }
     spans

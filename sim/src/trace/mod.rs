@@ -260,7 +260,8 @@ mod tests {
         ] {
             assert_ne!(base, other);
         }
-        let (one, two) = ((1, "a", "draw", "", [].as_slice(), ""), (1, "b", "draw", "", [].as_slice(), ""));
+        let one = (1, "a", "draw", "", [].as_slice(), "");
+        let two = (1, "b", "draw", "", [].as_slice(), "");
         assert_ne!(hash_of(&[one, two]), hash_of(&[two, one]));
     }
 

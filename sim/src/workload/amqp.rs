@@ -61,7 +61,8 @@ struct Connection {
 impl Task {
     /// Starts the application. Its server may be outside the core, so only [`Stage::Heal`] waits for it.
     pub fn start_amqp(&mut self) {
-        let (mut task, started) = (self.fork(), self.last_started());
+        let mut task = self.fork();
+        let started = self.last_started();
         self.client.runs_amqp.store(true, Relaxed);
         runtime::spawn(Box::pin(async move {
             task.run_amqp(started).await;
@@ -109,11 +110,15 @@ impl Task {
             match runtime::timeout(timeout, socket.read()).await.unwrap_or(Err(Hangup::Timeout)) {
                 Ok((_, Response::Ok)) => {
                     self.write(Observation::Returned(id, Ok(Reply::Done)));
-                    let (model, task) = (self.model(), self.fork());
+                    let model = self.model();
+                    let task = self.fork();
                     let id =
                         model.connections.keys_where(|it| it.label.name == id.to_string()).pop().unwrap_or_default();
                     let namespace = crate::transport::actor_of(&model, &login).unwrap_or_default().namespace;
-                    let (channels, serial, requesters, is_blocked) = Default::default();
+                    let channels = Default::default();
+                    let serial = Default::default();
+                    let requesters = Default::default();
+                    let is_blocked = Default::default();
                     return Some(Connection { task, socket, id, namespace, channels, serial, requesters, is_blocked });
                 }
                 failure => socket.close(failure.err().unwrap_or(Hangup::Client)),
@@ -218,7 +223,8 @@ impl Connection {
             return Ok(*id);
         }
         self.serial += 1;
-        let (id, has_confirms) = (self.serial * CHANNELS + number, self.chance(0.7));
+        let id = self.serial * CHANNELS + number;
+        let has_confirms = self.chance(0.7);
         self.channels.insert(id, Channel { published: has_confirms.then_some(0), ..Channel::default() });
         self.call(id, Request::Open).await?;
         if has_confirms {
@@ -264,10 +270,12 @@ impl Connection {
         let number = self.task.rng.random_range(0..CHANNELS);
         let id = self.channel(number).await?;
         self.settle_some(id);
-        let (own, namespace) = (Some(self.id), self.namespace);
+        let own = Some(self.id);
+        let namespace = self.namespace;
         let Some(channel) = self.channels.get_mut(&id) else { return Ok(()) };
         let consumer = channel.consumers.keys().flatten().choose(&mut self.task.rng).cloned();
-        let (queue, no_ack) = (self.task.draw(namespace, |it| it.routed_queue(own)), self.task.rng.random_bool(0.2));
+        let queue = self.task.draw(namespace, |it| it.routed_queue(own));
+        let no_ack = self.task.rng.random_bool(0.2);
         let request = match (self.task.rng.random_range(0..100), consumer) {
             (0..28, _) => Request::Change(self.task.draw(namespace, |it| it.routing_change(own))),
             (28..31, _) => Request::FindQueue(queue),
@@ -292,7 +300,8 @@ impl Connection {
             (48..52, Some(consumer)) => Request::Cancel(consumer),
             (52..54, Some(_)) => Request::Recover,
             (60..63, _) if channel.consumers.insert(Some(DIRECT_REPLY.to_owned()), true).is_none() => {
-                let (queue, consumer) = (name(DIRECT_REPLY), DIRECT_REPLY.to_owned());
+                let queue = name(DIRECT_REPLY);
+                let consumer = DIRECT_REPLY.to_owned();
                 Request::Consume { queue, consumer, no_ack: true, exclusive: false, priority: 0 }
             }
             (choice, _) => {
@@ -319,7 +328,8 @@ impl Connection {
 
         let (Some(channel), rng) = (self.channels.get_mut(&id), &mut self.task.rng) else { return };
         while let Some(tag) = channel.unacked.iter().copied().choose(rng).filter(|_| rng.random_bool(0.7)) {
-            let (multiple, how) = (rng.random_bool(0.3), [Ack, Ack, Requeue, Reject][rng.random_range(0..4)]);
+            let multiple = rng.random_bool(0.3);
+            let how = [Ack, Ack, Requeue, Reject][rng.random_range(0..4)];
             channel.unacked.retain(|it| *it > tag || (*it < tag && !multiple));
             self.socket.write(id, Request::Settle { tag, multiple, how });
         }
@@ -350,7 +360,8 @@ impl Connection {
         let declaration = QueueDeclaration { exclusive: true, ..QueueDeclaration::default() };
         let declare = Request::Change(RoutingChange::DeclareQueue { name: name(GENERATED_QUEUE_PREFIX), declaration });
         let Some(Response::Queue { name: key, .. }) = self.call(id, declare).await? else { return Err(Hangup::Client) };
-        let (queue, body) = (name(&key), self.task.bare_message(&[]).payload);
+        let queue = name(&key);
+        let body = self.task.bare_message(&[]).payload;
         self.publish(id, Box::new(Message { key, body, ..Message::default() }));
         match self.call(id, Request::Get { queue, no_ack: false }).await? {
             Some(Response::Deliver { .. }) => self.await_confirms().await,

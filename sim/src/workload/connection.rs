@@ -103,7 +103,10 @@ impl Task {
         self.write(Observation::Returned(id, connected.clone().map(|(_, reply)| reply)));
         let (transport, reply) = connected.ok()?;
         let actor = transport::actor_of(&self.model(), &connect).unwrap_or_default();
-        let (producers, consumers, settling, has_ended) = Default::default();
+        let producers = Default::default();
+        let consumers = Default::default();
+        let settling = Default::default();
+        let has_ended = Default::default();
         let connection =
             Arc::new(Connection { id, connect, actor, slot, transport, producers, consumers, settling, has_ended });
         self.client.connections.lock().push(connection.clone());
@@ -230,7 +233,8 @@ impl Task {
             let mut handles: Vec<_> = connection.producers.lock().keys().copied().collect();
             handles.extend(connection.consumers.lock().iter().filter(|it| it.is_open()).map(|it| it.id));
             let close = |handle| {
-                let (mut task, connection) = (self.fork(), &connection);
+                let mut task = self.fork();
+                let connection = &connection;
                 async move { task.call(connection, Action::Close(handle, Closing::Graceful)).await }
             };
             join_all(handles.into_iter().map(close)).await;

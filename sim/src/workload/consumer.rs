@@ -200,7 +200,9 @@ impl Task {
             }
             let Some(Action::Settle { settle, .. }) = possible else { return };
             if self.plan().mix.overlaps > 0 && self.is_in_faults() {
-                let (connection, consumer, settle) = (connection.clone(), consumer.clone(), settle.clone());
+                let connection = connection.clone();
+                let consumer = consumer.clone();
+                let settle = settle.clone();
                 self.spawn(|task| task.overlap(connection, consumer, id, settle));
             }
             let outcome = self.call(&connection, action(settle.clone())).await;

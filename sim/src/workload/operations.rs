@@ -28,7 +28,8 @@ const FLOW_SENDS_MAX: usize = 8;
 impl Task {
     /// Starts this client's operations on time. Those that are overdue, as after a restart, follow each other closely.
     pub async fn start_operations(&mut self) {
-        let (client, started) = (self.client.clone(), self.last_started());
+        let client = self.client.clone();
+        let started = self.last_started();
         let plan = &client.ctx.plan;
         let own = (client.index as u32..plan.operations).step_by(plan.clients as usize);
         for operation in own.filter(|it| Some(*it) > started && !plan.skip.contains(it)) {
@@ -213,7 +214,8 @@ impl Task {
         to: &Recipients,
         messages: &[Message],
     ) -> Option<Sender> {
-        let (by_name, by_session) = (Sender::Name(name.clone()), Sender::Producer(connection.id));
+        let by_name = Sender::Name(name.clone());
+        let by_session = Sender::Producer(connection.id);
         let open = Action::OpenProducer(name.clone());
         if connection.connect.session.is_some() {
             return Some(by_session);

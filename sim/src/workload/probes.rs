@@ -197,7 +197,8 @@ impl Server<'_> {
     }
 
     async fn check_transfer(self, transfer: Transfer) {
-        let (mut attempts, bound) = (Vec::new(), self.plan.liveness_bound());
+        let mut attempts = Vec::new();
+        let bound = self.plan.liveness_bound();
         while attempts.len() < ATTEMPTS && attempts.last().is_none_or(|last| *last == Attempt::Disconnected) {
             attempts.push(match runtime::timeout(bound, self.attempt(transfer)).await {
                 Ok(Ok(attempt)) => attempt,

@@ -71,7 +71,8 @@ impl Task {
 
 /// The actions that create each object of a namespace. Every client gets the objects in the same order.
 fn objects(draw: &mut Draw<'_>) -> Vec<Vec<Action>> {
-    let (plan, swarm) = (draw.plan, draw.swarm);
+    let plan = draw.plan;
+    let swarm = draw.swarm;
     let mut objects = Vec::new();
     for client in &swarm.clients {
         let mut steps = vec![Operation::Register { name: client.clone(), server: name(&plan.servers[0]) }];

@@ -196,7 +196,8 @@ impl Task {
         let protocols = self.plan().protocols.clone().into_iter();
         for protocol in protocols.skip(self.client.index).step_by(self.plan().clients as usize) {
             self.spawn(|mut task| async move {
-                let (admin, inbox) = (task.admin(DEFAULT_NAMESPACE).await, name(&format!("{stage:?}-{protocol}")));
+                let admin = task.admin(DEFAULT_NAMESPACE).await;
+                let inbox = name(&format!("{stage:?}-{protocol}"));
                 while task.send_to_self(&admin, protocol, &inbox).await.is_none() {
                     task.lift_quotas(&admin).await;
                     runtime::sleep(RETRY_DELAY).await;
@@ -240,7 +241,8 @@ impl Task {
         login.session = is_mqtt(protocol).then(|| SessionOptions::plain(inbox.clone(), 0));
         let connection = self.connect(login, None).await?;
         self.call(&connection, Action::Consume(Source::Inbox { client: inbox.clone(), prefetch: 16 })).await;
-        let (consumer, message) = (connection.consumers.lock().first()?.clone(), self.bare_message(&[]));
+        let consumer = connection.consumers.lock().first()?.clone();
+        let message = self.bare_message(&[]);
         self.send(&connection, inbox.clone(), inbox.clone(), message).await?.ok()?;
         self.model().inbox(NamespaceId::DEFAULT, inbox).filter(|it| it.end > Offset(0))?;
         let has_received = || !consumer.progress.lock().deliveries.is_empty();
@@ -278,7 +280,8 @@ impl Task {
     }
 
     async fn read_namespace(mut self, namespace: Name, deletes: bool) {
-        let (admin, model) = (self.admin(&namespace).await, self.model());
+        let admin = self.admin(&namespace).await;
+        let model = self.model();
         self.query_everything(&namespace).await;
         for destination in model.destinations.values().filter(|it| it.namespace == admin.namespace()) {
             self.spawn(|task| task.read_destination(namespace.clone(), destination.clone(), deletes));
@@ -294,7 +297,8 @@ impl Task {
         let admin = &self.connect(admin_login(self.plan(), Protocol::Native, namespace), None).await?;
         for queries in self.draw(admin.namespace(), |draw| draw.every_query()).chunks(QUERIES_IN_FLIGHT) {
             let ask = |query: &Query| {
-                let (mut task, action) = (self.fork(), Action::Query { query: query.clone(), wait_ms: 0 });
+                let mut task = self.fork();
+                let action = Action::Query { query: query.clone(), wait_ms: 0 };
                 async move { task.call(admin, action).await }
             };
             futures::future::join_all(queries.iter().map(ask)).await;
@@ -306,14 +310,16 @@ impl Task {
     ///
     /// It has its own connection, because a server answers the queries of one in turn, and a page may have one message.
     async fn read_destination(mut self, namespace: Name, destination: Destination, deletes: bool) {
-        let (name, limit) = (|| destination.name.clone(), limits::QUERY_RESULTS_MAX as u32);
+        let name = || destination.name.clone();
+        let limit = limits::QUERY_RESULTS_MAX as u32;
         let delete = match destination.role {
             Role::Client => Operation::Deregister { name: name(), registration: Some(destination.id) },
             Role::Queue => Operation::DeleteQueue { queue: name() },
             Role::Topic => Operation::DeleteTopic { topic: name() },
             Role::ReplyInbox | Role::Anonymous => return,
         };
-        let (admin, mut after) = (self.admin(&namespace).await, Offset(0));
+        let admin = self.admin(&namespace).await;
+        let mut after = Offset(0);
         while destination.messages.last().is_some_and(|(last, _)| after < *last) {
             let query = match destination.role {
                 Role::Queue => Query::Peek { queue: name(), after, limit },

@@ -51,7 +51,9 @@ impl Swarm {
         if !plan.has(Feature::Namespaces) {
             namespaces = vec![name(DEFAULT_NAMESPACE)];
         }
-        let (clients, queues, mut topics) = (pool(&CLIENTS, 2..=4), pool(&QUEUES, 1..=3), pool(&TOPICS, 1..=4));
+        let clients = pool(&CLIENTS, 2..=4);
+        let queues = pool(&QUEUES, 1..=3);
+        let mut topics = pool(&TOPICS, 1..=4);
         // This one has the most levels, and is longer than other names may be.
         topics.extend(plan.seed.is_multiple_of(7).then(|| name(&format!("jobs{}", ".eu".repeat(127)))));
         Self {
@@ -83,11 +85,13 @@ impl Swarm {
 
     /// When the burst of an operation starts. Each burst has a slot of time, and prefers the start of a fault in it.
     pub fn start_of(&self, plan: &Plan, operation: u32) -> Duration {
-        let (burst, bursts) = (u64::from(operation / self.burst), u64::from(plan.operations.div_ceil(self.burst)));
+        let burst = u64::from(operation / self.burst);
+        let bursts = u64::from(plan.operations.div_ceil(self.burst));
         let mut rng = seeded_rng(self.seed, &format!("burst {burst}"));
         let first = SETUP_MS.min(plan.duration.0 / 4);
         let [from, to] = [burst, burst + 1].map(|n| first + (plan.duration.0 - first) * n / (bursts + 1));
-        let (any, lead) = (rng.random_range(from..=to), rng.random_range(0..=8 * plan.latency.end().0));
+        let any = rng.random_range(from..=to);
+        let lead = rng.random_range(0..=8 * plan.latency.end().0);
         let fault = plan.faults.iter().map(|fault| fault.at.0).filter(|at| (from..to).contains(at)).choose(&mut rng);
         Duration::from_millis(fault.map_or(any, |at| at.saturating_sub(lead)))
     }

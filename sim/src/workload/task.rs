@@ -59,8 +59,13 @@ impl Task {
     pub fn main(mut ctx: ClientContext) -> Self {
         let index = ctx.plan.client_names().iter().position(|name| *name == ctx.process.client).unwrap_or(0);
         let block = ctx.plan.operations + ctx.process.generation * ctx.plan.clients + index as u32;
-        let (rng, swarm) = (SeededRng::from_rng(&mut ctx.rng), Swarm::new(&ctx.plan));
-        let (connector, slots, connections, running, runs_amqp) = Default::default();
+        let rng = SeededRng::from_rng(&mut ctx.rng);
+        let swarm = Swarm::new(&ctx.plan);
+        let connector = Default::default();
+        let slots = Default::default();
+        let connections = Default::default();
+        let running = Default::default();
+        let runs_amqp = Default::default();
         let client = Arc::new(Client { ctx, index, swarm, connector, slots, connections, running, runs_amqp });
         Self { client, operation: None, rng, labels: Arc::new((u64::from(block) * LABELS).into()) }
     }
@@ -83,7 +88,8 @@ impl Task {
 
     /// Runs `work` on a fork in the background. A stage is not finished until it has returned.
     pub fn spawn<F: Future<Output: Send> + Send + 'static>(&mut self, work: impl FnOnce(Self) -> F) {
-        let (client, work) = (self.client.clone(), Box::pin(work(self.fork())));
+        let client = self.client.clone();
+        let work = Box::pin(work(self.fork()));
         client.running.fetch_add(1, Relaxed);
         runtime::spawn(async move {
             work.await;
@@ -108,8 +114,11 @@ impl Task {
 
     /// Draws something for a call in `namespace`.
     pub fn draw<T>(&mut self, namespace: NamespaceId, draw: impl FnOnce(&mut Draw<'_>) -> T) -> T {
-        let (model, Client { ctx, swarm, .. }) = (&self.model(), &*self.client);
-        let (rng, plan, labels) = (&mut self.rng, &*ctx.plan, &*self.labels);
+        let model = &self.model();
+        let Client { ctx, swarm, .. } = &*self.client;
+        let rng = &mut self.rng;
+        let plan = &*ctx.plan;
+        let labels = &*self.labels;
         ctx.journal.read(|history| draw(&mut Draw { rng, plan, swarm, history, model, namespace, labels }))
     }
 

@@ -70,7 +70,8 @@ impl Task {
 
     /// Creates a tenant and connects as it. A user has every permission but `admin`.
     async fn add_tenant(&mut self, admin: &Arc<Connection>, tenant: &str, is_user: bool) -> Option<Arc<Connection>> {
-        let (namespace, user) = (name(if is_user { GREEDY } else { tenant }), name(tenant));
+        let namespace = name(if is_user { GREEDY } else { tenant });
+        let user = name(tenant);
         let mut login = self.draw_login(&Slot::Admin(namespace.clone()), None);
         if self.model().namespace_id(&namespace).is_none() {
             self.change_access(admin, AccessChange::CreateNamespace { namespace, quotas: Vec::new() }).await;
@@ -87,7 +88,8 @@ impl Task {
                 .await;
             let create = Action::CreateToken { user, description: String::new(), expires_at: None };
             let Ok(Reply::Token(token)) = self.insist(&admin, create).await? else { return None };
-            (login.credentials, login.namespace) = (Some(Credentials::Token(token)), None);
+            login.credentials = Some(Credentials::Token(token));
+            login.namespace = None;
         }
         self.connect(login, None).await
     }
@@ -117,7 +119,8 @@ impl Task {
         self.take_objects(greedy, &name("first")).await;
         self.take_session(greedy).await;
         for number in 0..FREE_CLIENTS {
-            let (client, server) = (name(&format!("client{number}")), name(&self.plan().servers[0]));
+            let client = name(&format!("client{number}"));
+            let server = name(&self.plan().servers[0]);
             self.start_call(greedy, Action::Operate(Operation::Register { name: client, server }));
         }
         self.catch_up().await;
@@ -134,7 +137,8 @@ impl Task {
 
     /// Tries to create an object of each kind that the plan's features have, under the name `object`.
     async fn take_objects(&mut self, greedy: &Arc<Connection>, object: &Name) {
-        let (object, backlog) = (|| object.clone(), Address::Inbox(name(BACKLOG)));
+        let object = || object.clone();
+        let backlog = Address::Inbox(name(BACKLOG));
         let route = vec![QueueSetting::Retry(RetrySetting::DeadLetterQueue(Some(object())))];
         let schedule = Schedule::new(Timing::Interval { every_ms: super::draw::LONG_MS }, Address::Topic(object()), "");
         for (feature, operation) in [
@@ -200,7 +204,8 @@ impl Task {
 
     /// Deletes the full namespace over new connections: in one command, or kind by kind.
     async fn delete_greedy_tenant(&mut self, is_user: bool) {
-        let (admin, with_contents) = (self.admin(GREEDY).await, self.rng.random::<bool>());
+        let admin = self.admin(GREEDY).await;
+        let with_contents = self.rng.random::<bool>();
         let usage = |query| Action::Query { query: Query::Usage(query), wait_ms: 0 };
         self.insist(&admin, usage(UsageQuery::Accounts { after: None, limit: 100 })).await;
         if is_user && self.plan().has(Feature::AccessChanges) {

@@ -153,7 +153,8 @@ async fn use_old_cluster(
     seen: &Arc<Mutex<Seen>>,
 ) -> Result<ClusterId, String> {
     let client = connect(&ctx.host, OLD, None).await.map_err(to_message)?;
-    let (sender, consumer) = (named("sender"), named("reader"));
+    let sender = named("sender");
+    let consumer = named("reader");
     client.register(&sender).await.map_err(to_message)?;
     client.register(&consumer).await.map_err(to_message)?;
     let producer = client.open_producer(&sender).await.map_err(to_message)?;

@@ -226,7 +226,8 @@ fn limits_spare_the_modest_tenant_and_whatever_frees_space() {
     for features in ["", "users"] {
         let text =
             format!("servers a\ntick 5ms\nduration 1s\noperations 0\nfeatures greedy-tenant ack-and-send {features}");
-        let (plan, mut history) = (text.parse().expect("a plan"), passes(&text).history);
+        let plan = text.parse().expect("a plan");
+        let mut history = passes(&text).history;
         for result in history.entries.iter_mut().filter_map(|entry| outcome(&mut entry.observation)) {
             *result = rejection("ShareExceeded");
         }

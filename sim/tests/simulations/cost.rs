@@ -25,7 +25,8 @@ async fn exchange(ctx: ClientContext, count: u32, interval: Duration) -> Fallibl
     runtime::sleep(Duration::from_secs(1) + interval * turn as u32 / 3).await;
     let client = Client::start(settings, ctx.host.clone()).await?;
     client.register(name).await?;
-    let (producer, mut inbox) = (client.open_producer(name).await?, client.consume(name, 64).await?);
+    let producer = client.open_producer(name).await?;
+    let mut inbox = client.consume(name, 64).await?;
     let send = async {
         for _ in 0..count {
             drop(producer.send(name, vec![0u8; 256]).await?);

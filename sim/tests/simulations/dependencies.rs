@@ -24,7 +24,8 @@ fn waiting_job_enters_its_queue_once_and_when_its_dependencies_allow() {
         ("a job waits although", |event| (!is_release(event)).into()),
     ];
     for text in (0..10).map(|seed| format!("seed {seed}\n{PLAN}")) {
-        let (plan, passed) = (text.parse().expect("a plan"), passes(&text).history);
+        let plan = text.parse().expect("a plan");
+        let passed = passes(&text).history;
         missed.retain(|(rule, copies)| {
             let mut history = passed.clone();
             for entry in &mut history.ledger {

@@ -95,7 +95,8 @@ fn the_child_prints_its_hashes() {
 fn trace_is_complete_and_identical_line_by_line() {
     let plan = everything(3);
     let with_lines = || long_enough(&plan, TraceOutput::ring(usize::MAX));
-    let (one, two) = (with_lines(), with_lines());
+    let one = with_lines();
+    let two = with_lines();
     let differ = one.lines.iter().zip(&two.lines).find(|(one, two)| one != two);
     assert_eq!(differ, None);
     assert_eq!(one.lines.len() as u64, one.events);

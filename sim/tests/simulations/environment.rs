@@ -61,7 +61,10 @@ async fn ping(host: &Host, address: &str) -> io::Result<()> {
 fn parts(line: &str) -> (f64, &str, &str, &str) {
     let mut words = line.split_whitespace();
     let mut next = || words.next().unwrap_or("");
-    let (_, at, host, kind) = (next(), next(), next(), next());
+    next();
+    let at = next();
+    let host = next();
+    let kind = next();
     let rest = line.split_once(kind).map_or("", |(_, rest)| rest);
     (at.parse().unwrap(), host, kind, rest)
 }
@@ -265,8 +268,9 @@ fn a_core_heals_before_the_others_do() {
         outcome.lines.iter().rposition(start).expect(host)
     };
     // A stage's trace line follows the events that start the stage.
-    let (core, serve, all) =
-        (find("the core has healed"), find("the core is asked to serve"), find("the faults have ended"));
+    let core = find("the core has healed");
+    let serve = find("the core is asked to serve");
+    let all = find("the faults have ended");
     assert!(core < serve && serve < all);
     for healed in [ends("at 1s for 9s crash a"), ends("at 1s for 9s pause client1"), starts("a"), starts("b")] {
         assert!(healed < serve, "{}", outcome.lines[healed]);
@@ -364,7 +368,8 @@ fn clocks_jump_and_drift_and_are_right_again() {
             let start = runtime::now();
             for n in 1..=12 {
                 runtime::sleep_until(start + Duration::from_millis(250) * n).await;
-                let (wall, own) = (runtime::unix_millis() as i64 - 1_767_225_600_000, runtime::now() - start);
+                let wall = runtime::unix_millis() as i64 - 1_767_225_600_000;
+                let own = runtime::now() - start;
                 let detail = format!("wall={wall} own={}", own.as_millis());
                 restante_sim::env::runtime::trace("clock", &detail);
             }

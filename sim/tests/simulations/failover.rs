@@ -84,7 +84,8 @@ fn failover_is_as_fast_after_slow_disks_or_a_long_partition() {
     for earlier in [&slow, "at 3s for 15s partition a | b | c\n"] {
         let plan =
             format!("{LAN}\nprotocols library\nslow-disk-ms 5000\nduration 45s\n{earlier}at 36s for 9s pause leader");
-        let (history, paused_at) = (passes(&plan).history, Duration::from_secs(36));
+        let history = passes(&plan).history;
+        let paused_at = Duration::from_secs(36);
         let is_election = |event: &_| matches!(event, restante_runtime::Event::Role { is_leader: true, .. });
         let election = history.server_events.iter().find(|(at, _, event)| *at > paused_at && is_election(event));
         let (at, ..) = election.expect("a new leader");

@@ -11,7 +11,8 @@ const SEED: u64 = 20_260_101;
 
 #[test]
 fn fresh_seeds() {
-    let (seed, runs) = (seed_from_env(SEED), runs_from_env(RUNS));
+    let seed = seed_from_env(SEED);
+    let runs = runs_from_env(RUNS);
     // The default seed is far from the small seeds that other tests use.
     let counters = Checks::new(&Cluster).seeds(seed, runs);
     println!("seeds {seed}..{}\n{counters}", seed.wrapping_add(runs.into()));

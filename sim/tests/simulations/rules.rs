@@ -63,7 +63,8 @@ async fn leave_requests_unfinished(ClientContext { host, .. }: ClientContext) ->
     runtime::sleep(Duration::from_secs(1)).await;
     let head = "POST /v1/clients HTTP/1.1\r\nhost: a:8080\r\ncontent-type: application/json\r\n";
     let body = format!("{head}content-length: 100\r\n\r\n{{");
-    let (head, body) = (is_closed(&host, head, HTTP_HEAD_TIMEOUT), is_closed(&host, &body, HTTP_BODY_TIMEOUT));
+    let head = is_closed(&host, head, HTTP_HEAD_TIMEOUT);
+    let body = is_closed(&host, &body, HTTP_BODY_TIMEOUT);
     futures::future::try_join(head, body).await?;
     Ok(())
 }

@@ -16,7 +16,8 @@ use crate::support::RepeatsDelivery;
 
 fn checks() -> Checks<'static> {
     let mut checks = Checks::new(&RepeatsDelivery);
-    (checks.save_dir, checks.jobs) = (Path::new(env!("CARGO_TARGET_TMPDIR")).join("shrink"), 1);
+    checks.save_dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("shrink");
+    checks.jobs = 1;
     checks
 }
 

@@ -30,7 +30,8 @@ const UNREACHABLE_PROBES: &[(&str, &str)] = &[
 fn fixed_seeds_pass_and_hit_every_required_probe() {
     const STEP: u32 = 4;
     let checks = Checks::new(&Cluster);
-    let (mut coverage, mut seeds) = (checks.seeds(0, MIN_SEEDS).coverage, MIN_SEEDS);
+    let mut coverage = checks.seeds(0, MIN_SEEDS).coverage;
+    let mut seeds = MIN_SEEDS;
     loop {
         let report = coverage.report(&http_options());
         let missing = [coverage.probes.missed(), report.aspects.missing()].concat();

@@ -115,7 +115,8 @@ fn explanation_shows_faults_leaders_and_traffic() {
     let error = text::write(&mut Vec::new(), &plan, &outcome, &record, &timeline, &unknown).unwrap_err().to_string();
     assert!(error.contains("\"zoe\"") && error.contains("client1"), "{error}");
 
-    let (from, to) = (Some(Duration::from_millis(1000)), Some(Duration::from_millis(2000)));
+    let from = Some(Duration::from_millis(1000));
+    let to = Some(Duration::from_millis(2000));
     let part = explanation(&plan, &outcome, &record, &Options { from, to, ..Options::default() });
     let times = part.lines().filter_map(|line| line.get(1..9)?.trim().parse::<f64>().ok());
     let last = outcome.simulated.as_secs_f64();
@@ -133,8 +134,9 @@ fn explanation_opens_with_the_history_of_the_message() {
     let text = explanation(&plan, &outcome, &record, &Options::default());
     let (opening, _) = text.split_once("Seed 0").expect("a timeline follows");
     assert!(opening.starts_with("FAILED at ") && opening.lines().count() < 80, "{opening}");
-    let (sent, stored, received) =
-        (format!("send {label}"), format!("message {label} from"), format!("receives {label}"));
+    let sent = format!("send {label}");
+    let stored = format!("message {label} from");
+    let received = format!("receives {label}");
     let mut rest = opening;
     for part in ["Faults:", "connect over library", &sent, &stored, &received, &received, "Servers: a won term"] {
         rest = rest.split_once(part).unwrap_or_else(|| panic!("{part:?} is missing or out of order in\n{opening}")).1;
@@ -144,8 +146,8 @@ fn explanation_opens_with_the_history_of_the_message() {
 #[test]
 fn explanation_of_a_server_failure_shows_its_storage_and_membership() {
     let mut outcome = run(&PLAN.parse().unwrap(), &Cluster, TraceOutput::Discard);
-    (outcome.verdict, outcome.simulated) =
-        (Verdict::Disagreement("a has lost an entry".into()), Duration::from_millis(2700));
+    outcome.verdict = Verdict::Disagreement("a has lost an entry".into());
+    outcome.simulated = Duration::from_millis(2700);
     let text = restante_sim::explanation::Explanation::new(&outcome).to_string();
     for event in ["state_loaded", "log.opened", "member_status"] {
         assert!(text.lines().any(|line| line.starts_with('!') && line.contains(event)), "no {event} in {text}");

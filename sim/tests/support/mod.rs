@@ -106,7 +106,8 @@ impl Scenario for RepeatsDelivery {
     }
 
     fn client(&self, ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
-        let (journal, stages) = (ctx.journal.clone(), ctx.stages.clone());
+        let journal = ctx.journal.clone();
+        let stages = ctx.stages.clone();
         let repeat = async move {
             while stages.current() == Stage::Faults {
                 if let Some(first) = journal.read(|history| deliveries(history).next().cloned()) {

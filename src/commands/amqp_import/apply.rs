@@ -33,7 +33,8 @@ pub struct Accounts {
 
 impl Accounts {
     pub async fn read(client: &Client) -> Result<Self, Error> {
-        let (users, roles) = (client.access().users().await?, client.access().roles().await?);
+        let users = client.access().users().await?;
+        let roles = client.access().roles().await?;
         Ok(Self {
             users: users.into_iter().map(|user| (user.name, user.roles)).collect(),
             roles: roles.into_iter().map(|role| (role.name, role.permissions.into_iter().collect())).collect(),
@@ -54,7 +55,8 @@ impl Accounts {
                 permissions: permissions.iter().cloned().collect(),
             }),
         }
-        let (user, roles) = (name.clone(), vec![role.clone()]);
+        let user = name.clone();
+        let roles = vec![role.clone()];
         changes.push(match hash.clone() {
             Some(hash) => AccessChange::ImportUser { user, roles, hash },
             None => AccessChange::CreateUser { user, roles },

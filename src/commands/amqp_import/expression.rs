@@ -76,7 +76,8 @@ pub fn patterns(expression: &str) -> (Vec<Pattern>, bool) {
 
 /// Multiplies out groups and `?`, up to the next closing parenthesis. Returns `None` for any syntax without a [`Token`].
 fn expand(input: &mut Peekable<Chars<'_>>) -> Option<Vec<Vec<Token>>> {
-    let (mut finished, mut current) = (Vec::new(), vec![Vec::<Token>::new()]);
+    let mut finished = Vec::new();
+    let mut current = vec![Vec::<Token>::new()];
     while let Some(character) = input.next_if(|it| *it != ')') {
         let single = |token| vec![vec![token]];
         let mut choices = match character {

@@ -102,7 +102,8 @@ impl ImportArgs {
         if plan.hosts.is_empty() {
             return Err(unreadable(&"it has no virtual hosts, exchanges or queues"));
         }
-        let (problems, notes) = (plan.problems.clone(), plan.notes.clone());
+        let problems = plan.problems.clone();
+        let notes = plan.notes.clone();
         let mut report = Report { dry_run: self.dry_run, problems, notes, ..Report::default() };
         let namespaces = connection
             .with_client(async |client| create_namespaces(client, &plan, &mut report).await.context(STOPPED))

@@ -88,7 +88,8 @@ impl Plan {
         hosts.extend(file.bindings.iter().map(Scoped::host).chain(file.permissions.iter().map(Scoped::host)));
         hosts.extend(file.policies.iter().map(Scoped::host).chain(file.parameters.iter().map(Scoped::host)));
         let permitted = hosts.iter().flat_map(|host| within(&file.permissions, host)).map(|it| &it.user);
-        let (permitted, mut plan) = (BTreeSet::from_iter(permitted), Self::default());
+        let permitted = BTreeSet::from_iter(permitted);
+        let mut plan = Self::default();
         for definitions::User { name, tags, limits, .. } in &file.users {
             if name == GUEST {
                 plan.notes.push("the user guest is never imported".to_owned());
@@ -128,7 +129,8 @@ impl Plan {
 
 impl Host {
     fn new(file: &Definitions, name: &str) -> Self {
-        let (mut host, mut names) = (Self::default(), Names::default());
+        let mut host = Self::default();
+        let mut names = Names::default();
         let built_in = BUILT_IN_EXCHANGES.map(|(name, _)| name);
         names.exchanges.extend(built_in.into_iter().flat_map(Name::new));
         for given in within(&file.exchanges, name) {
@@ -205,7 +207,8 @@ fn arguments(table: &Table) -> Result<Arguments> {
 }
 
 fn exchange(given: &Resource, names: &mut Names) -> Result<Item> {
-    let (name, kind) = (unreserved(&given.name)?, given.kind.as_deref().unwrap_or("direct"));
+    let name = unreserved(&given.name)?;
+    let kind = given.kind.as_deref().unwrap_or("direct");
     let Some(kind) = ExchangeKind::ALL.into_iter().find(|it| it.name() == kind) else {
         bail!("the type {kind} is not supported")
     };
@@ -249,7 +252,8 @@ fn binding(given: &definitions::Binding, names: &Names) -> Result<Item> {
         "exchange" => BindingTarget::Exchange(find(&names.exchanges, &given.destination)?),
         _ => BindingTarget::Queue(find(&names.queues, &given.destination)?),
     };
-    let (source, arguments) = (find(&names.exchanges, &given.source)?, arguments(&given.arguments)?);
+    let source = find(&names.exchanges, &given.source)?;
+    let arguments = arguments(&given.arguments)?;
     Ok(Item::Binding(Binding { source, target, key: given.routing_key.clone(), arguments }))
 }
 
@@ -259,6 +263,7 @@ fn user(given: &definitions::User, permissions: BTreeSet<Permission>) -> Result<
         !given.name.contains('/'),
         "a login with a slash names a namespace; rename it in the file and in its clients"
     );
-    let (name, role) = (Name::new(&given.name)?, Name::new(&format!("rabbitmq-{}", given.name))?);
+    let name = Name::new(&given.name)?;
+    let role = Name::new(&format!("rabbitmq-{}", given.name))?;
     Ok(User { name, role, permissions, hash: users::password_hash(given) })
 }

@@ -55,7 +55,8 @@ fn exchange_with_restricted_keys_is_withheld() {
 
 #[test]
 fn repeated_import_adds_what_a_user_lacks_and_replaces_nothing() {
-    let ((user, _), mut accounts) = (user([".*"; 3], json!([])), Accounts::default());
+    let (user, _) = user([".*"; 3], json!([]));
+    let mut accounts = Accounts::default();
     assert_eq!(PasswordHash::parse(user.hash.as_ref().unwrap()).unwrap().salt, [0x90, 0x8d, 0xc6, 0x0a]);
     assert_eq!(accounts.steps(&user).unwrap().len(), 2);
     accounts.roles.insert(user.role.clone(), BTreeSet::new());

@@ -45,7 +45,9 @@ pub fn translate(
     topics: &[&TopicPermissions],
     names: &Names,
 ) -> (BTreeSet<Permission>, Vec<String>) {
-    let (mut granted, mut by_name, mut problems) = (Vec::new(), Vec::new(), Vec::new());
+    let mut granted = Vec::new();
+    let mut by_name = Vec::new();
+    let mut problems = Vec::new();
     let restricted_by = |keys: fn(&TopicPermissions) -> &str| {
         let allows_all = |keys: &str| !keys.is_empty() && patterns(keys).0.iter().any(|it| it.covers(""));
         Vec::from_iter(topics.iter().filter(|it| !allows_all(keys(it))).map(|it| it.exchange.as_str()))
@@ -60,7 +62,8 @@ pub fn translate(
         if expression.is_empty() {
             continue;
         }
-        let ((patterns, mut is_exact), matcher) = (patterns(expression), Matcher::new(expression));
+        let (patterns, mut is_exact) = patterns(expression);
+        let matcher = Matcher::new(expression);
         // RabbitMQ matches bytes, and the matcher characters.
         let matches = |name: &str| {
             patterns.iter().any(|it| it.covers(name))

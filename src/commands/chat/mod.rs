@@ -298,7 +298,8 @@ impl ChatSession<'_> {
             (None, Some(now)) => self.last_server = Some(now),
             (Some(before), Some(now)) if self.disconnected || *before != now => {
                 let text = format!("reconnected to server {} ({})", now.name, now.address);
-                (self.last_server, self.disconnected) = (Some(now), false);
+                self.last_server = Some(now);
+                self.disconnected = false;
                 self.note(&text)?;
             }
             (Some(before), None) => {

@@ -86,7 +86,8 @@ impl Cluster {
     }
 
     async fn serve(&self, logging: &Logging, config: Option<&Path>) -> Result<(), Failure> {
-        let (mut interrupt, hangup) = (Interrupt::new()?, Hangup::new()?);
+        let mut interrupt = Interrupt::new()?;
+        let hangup = Hangup::new()?;
         process::check_ports(&self.ports, "cluster").await?;
         control::ensure_unused(&self.data).await?;
         files::create_for_data(&self.data)?;

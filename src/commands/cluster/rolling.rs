@@ -97,7 +97,8 @@ pub async fn restart(supervisor: &Arc<Supervisor>, progress: &UnboundedSender<St
 
 /// Checks that a quorum remains without the server `name`. With one or two voters that is impossible, so it only warns.
 fn check_majority(view: &ClusterView, name: &Name, report: &impl Fn(String)) -> Result<(), Failure> {
-    let (all, others) = (view.voters, other_voters(view, name));
+    let all = view.voters;
+    let others = other_voters(view, name);
     if others > all / 2 {
         return Ok(());
     }

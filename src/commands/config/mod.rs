@@ -70,7 +70,8 @@ enum ConfigCommand {
 ///
 /// Fails if the config file is unreadable or invalid. The inner error is clap's, which also stands for `--help`.
 pub fn matches(command: Command) -> Result<Result<ArgMatches, clap::Error>, Failure> {
-    let (command, given): (_, Vec<_>) = (schema::with_lenient_switches(command), std::env::args_os().collect());
+    let command = schema::with_lenient_switches(command);
+    let given: Vec<_> = std::env::args_os().collect();
     // Parse without the config file first, so that `restante config` and `--help` work even if it is invalid.
     let parsed = command.clone().try_get_matches_from(&given);
     let is_final = match &parsed {

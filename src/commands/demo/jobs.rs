@@ -54,7 +54,8 @@ impl JobCounts {
             Some((job.parse::<u64>().ok().filter(|job| *job < jobs)?, attempt.parse::<u32>().ok()?))
         };
         let mut counts = Self { jobs, ..Self::default() };
-        let (mut done, mut last_of_key) = (BTreeSet::new(), BTreeMap::new());
+        let mut done = BTreeSet::new();
+        let mut last_of_key = BTreeMap::new();
         for result in results {
             match parse(result) {
                 None => counts.corrupted += 1,
@@ -81,7 +82,8 @@ pub async fn run(servers: &mut Servers, narrator: &Narrator) -> Result<JobCounts
     narrator.line("\nWork queue: three worker processes share the jobs. One of them is killed, and then the leader.\n");
     let addresses: Vec<String> = servers.all().iter().map(|server| server.address()).collect();
     let client = Client::connect_with(connection::settings(addresses.clone(), None, STALL_TIMEOUT)).await?;
-    let (jobs, results) = (client.queue("jobs"), client.queue("results"));
+    let jobs = client.queue("jobs");
+    let results = client.queue("results");
     for queue in [&jobs, &results] {
         let settings = QueueOptions::new().backoff(Duration::from_millis(100));
         queue.create(settings).await.context("cannot create a queue")?;
@@ -145,12 +147,14 @@ fn start_worker(servers: &Servers, addresses: &[String]) -> Result<Child, Failur
 
 /// Waits until `count` jobs are acked, and returns how many are. A stall is not an error: it shows in the report.
 async fn wait_for_acks(jobs: &Queue, count: u64, servers: &mut Servers, narrator: &Narrator) -> Result<u64, Failure> {
-    let (mut acked, mut since) = (0, runtime::now());
+    let mut acked = 0;
+    let mut since = runtime::now();
     loop {
         servers.check_alive()?;
         let now = jobs.info().await.context("cannot read the queue jobs")?.stats.counters.acked;
         if now > acked {
-            (acked, since) = (now, runtime::now());
+            acked = now;
+            since = runtime::now();
         }
         if acked >= count {
             return Ok(acked);
@@ -165,7 +169,8 @@ async fn wait_for_acks(jobs: &Queue, count: u64, servers: &mut Servers, narrator
 }
 
 async fn check_results(results: &Queue) -> Result<JobCounts, Failure> {
-    let (mut payloads, mut next) = (Vec::new(), Some(None));
+    let mut payloads = Vec::new();
+    let mut next = Some(None);
     while let Some(after) = next {
         let page = results.peek(after, u32::MAX).await?;
         payloads.extend(page.messages.into_iter().map(|queued| queued.message.payload));

@@ -278,8 +278,10 @@ mod tests {
         let counts = counted(|j| {
             // Offsets still ascend and match the publish acks; only the sequences are swapped.
             j[1].deliveries.swap(1, 2);
-            (j[1].deliveries[1].offset, j[1].deliveries[2].offset) = (2, 3);
-            (j[0].publish_acks[1].offset, j[0].publish_acks[2].offset) = (3, 2);
+            j[1].deliveries[1].offset = 2;
+            j[1].deliveries[2].offset = 3;
+            j[0].publish_acks[1].offset = 3;
+            j[0].publish_acks[2].offset = 2;
         });
         assert_eq!((counts.out_of_order, counts.lost, counts.duplicated, counts.corrupted), (1, 0, 0, 0));
         assert!(!counts.is_clean());

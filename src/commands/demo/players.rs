@@ -61,7 +61,8 @@ pub fn name(player: PlayerId) -> Name {
 /// Derives a message's payload, so the recipient can verify it. The first message is a readable greeting. Later ones
 /// vary in length, to expose mixed-up payloads.
 pub fn expected_payload(from: PlayerId, sequence: u64, to: PlayerId) -> String {
-    let (from, to) = (from + 1, to + 1);
+    let from = from + 1;
+    let to = to + 1;
     if sequence == 1 {
         return format!("Hello {to}, this is {from}.");
     }
@@ -198,7 +199,8 @@ async fn consume(
             }
             None => return,
         };
-        let (sequence, offset) = (delivery.sequence.0, delivery.offset.0);
+        let sequence = delivery.sequence.0;
+        let offset = delivery.offset.0;
         let event = match sender_of(&delivery.from, sequence, player, &delivery.payload) {
             Some(from) => Event::Delivered(player, Delivered { from, sequence, offset, at: started_at.elapsed() }),
             None => {

@@ -59,7 +59,9 @@ impl Report {
         // Include the servers' backlog, which distinguishes lost messages from late ones.
         let backlog = states.iter().map(|status| status.backlog).max().unwrap_or(0);
         errors.extend(counts.lost_by.iter().map(|(player, lost)| {
-            let (player, lost, backlog) = (player + 1, grouped(*lost), grouped(backlog));
+            let player = player + 1;
+            let lost = grouped(*lost);
+            let backlog = grouped(backlog);
             format!(
                 "client {player} did not receive {lost} accepted messages; the servers report {backlog} \
                  pending in total"

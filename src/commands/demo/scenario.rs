@@ -121,7 +121,8 @@ impl<'a> Scenario<'a> {
             players.push(player);
         }
         for (pair, server) in servers.all().iter().enumerate() {
-            let (one, other) = (2 * pair + 1, 2 * pair + 2);
+            let one = 2 * pair + 1;
+            let other = 2 * pair + 2;
             self.narrator
                 .say(&format!("clients {one} and {other} are registered at {} ({})", server.name, server.port));
         }

@@ -124,7 +124,8 @@ pub struct Record {
 impl Record {
     /// Describes a message that was read at `now`, and is `due` later if it is delayed.
     pub fn new(message: Delivery, due: Option<Timestamp>, now: Timestamp) -> Self {
-        let (text, dead) = (std::str::from_utf8(&message.payload).ok(), message.dead_letter_info());
+        let text = std::str::from_utf8(&message.payload).ok();
+        let dead = message.dead_letter_info();
         Self {
             id: Some(message.message_id.0),
             timestamp: Some(Instant(message.timestamp.into())),

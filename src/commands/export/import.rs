@@ -73,7 +73,8 @@ impl Import {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let input = Input::open(&self.file)?;
         let summary = input.check(address(&self.queue, &self.topic)).map_err(|it| it.hint("Nothing was imported."))?;
-        let (to, mut counts) = (&summary.destination, Counts::default());
+        let to = &summary.destination;
+        let mut counts = Counts::default();
         let imported =
             connection.with_client(async |client| self.import(client, &input, &summary, &mut counts).await).await;
         let done = format!("imported {} into {to}", counted(counts.imported, "message"));
@@ -118,7 +119,8 @@ impl Import {
         // The id is part of the keys, so that a destination that was deleted can be filled again.
         let id = find(client, destination).await?.id;
         let producer = client.open_anonymous_producer().await?;
-        let (mut batch, mut repetitions) = (Vec::new(), BTreeMap::<u128, u64>::new());
+        let mut batch = Vec::new();
+        let mut repetitions = BTreeMap::<u128, u64>::new();
         // Delayed messages go last. One that has become due would otherwise lie before the cursors, which have not passed it.
         for takes_delayed in [false, true] {
             for line in input.lines()? {
@@ -159,7 +161,8 @@ impl Import {
     fn with_times(&self, mut message: Message, record: &Record) -> Option<Message> {
         let mut due = now();
         if let Some(later) = record.deliver_at.filter(|instant| instant.0 > due) {
-            (message, due) = (message.deliver_at(later.0.into()), later.0);
+            message = message.deliver_at(later.0.into());
+            due = later.0;
         }
         let Some(expiry) = record.expires_at.filter(|_| !self.no_expiry) else { return Some(message) };
         (expiry.0 > now()).then(|| message.ttl(Duration::from_millis(expiry.0.0.saturating_sub(due.0))))
@@ -270,7 +273,8 @@ async fn await_acks(
     batch: &mut Vec<(u64, PublishAckFuture)>,
     counts: &mut Counts,
 ) -> Result<(), Failure> {
-    let (mut result, mut overtaking) = (Ok(()), 0);
+    let mut result = Ok(());
+    let mut overtaking = 0;
     for (number, ack) in batch.drain(..) {
         match ack.await {
             Ok(ack) if !ack.duplicate => {

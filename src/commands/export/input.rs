@@ -109,10 +109,14 @@ impl Input {
                 format!("{} names no destination; pass --queue or --topic", self.name),
             ));
         };
-        let (mut topics, mut fingerprints, mut bytes, mut has_ended) = (BTreeSet::new(), BTreeMap::new(), 0, false);
+        let mut topics = BTreeSet::new();
+        let mut fingerprints = BTreeMap::new();
+        let mut bytes = 0;
+        let mut has_ended = false;
         for line in lines {
             let (number, line) = line?;
-            (last, has_ended) = (number, matches!(line, Line::End { .. }));
+            last = number;
+            has_ended = matches!(line, Line::End { .. });
             if line.address().is_some() {
                 return Err(self.bad_line(number, "only the first line may define a queue or a topic"));
             }

@@ -64,8 +64,8 @@ impl Export {
             let failure = Failure::new(Exit::Usage, format!("{} already exists", self.file.display()));
             return Err(failure.hint("Choose another name, or pass --force to replace a regular file."));
         }
-        let (failed, directory) =
-            (|error: &io::Error| files::io_failure("write", &self.file, error), files::parent_of(&self.file));
+        let failed = |error: &io::Error| files::io_failure("write", &self.file, error);
+        let directory = files::parent_of(&self.file);
         let file = tempfile::NamedTempFile::new_in(directory).map_err(|error| failed(&error))?;
         let messages = write(client, source, file.as_file(), failed).await?;
         file.as_file().sync_all().and_then(|()| Ok(file.persist(&self.file)?)).map_err(|error| failed(&error))?;
@@ -89,7 +89,8 @@ async fn write(
     to: impl Write,
     failed: impl Fn(&io::Error) -> Failure,
 ) -> Result<u64, Failure> {
-    let (mut to, mut messages) = (BufWriter::new(to), 0);
+    let mut to = BufWriter::new(to);
+    let mut messages = 0;
     let mut put = |line: Line| writeln!(to, "{}", output::json(&line)).map_err(|error| failed(&error));
     let (definition, mut cursors) = describe(client, source).await?;
     cursors.sort_by_key(|cursor| Reverse(cursor.bookmark.after));

@@ -19,7 +19,8 @@ pub async fn scan(
 ) -> Result<(), Failure> {
     // Delayed messages come first, so that one that becomes due meanwhile is seen twice rather than never.
     let family = source.name().filter(|name| matches!(source, Address::Topic(_)) && !is_topic(name));
-    let (mut delayed, mut seen) = (client.scheduled(family.is_none().then(|| source.clone())), BTreeSet::new());
+    let mut delayed = client.scheduled(family.is_none().then(|| source.clone()));
+    let mut seen = BTreeSet::new();
     while let Some(found) = delayed.try_next().await? {
         if family.is_none_or(|family| matches!(&found.to, Address::Topic(topic) if matches_filter(topic, family))) {
             seen.insert(found.message.message_id);
@@ -41,7 +42,8 @@ async fn scan_queue(
 ) -> Result<(), Failure> {
     // New messages follow the present ones, so their number ends the scan of a queue that keeps growing.
     let queue = client.queue(name);
-    let (mut remaining, mut after) = (queue.info().await?.stats.held(), None);
+    let mut remaining = queue.info().await?.stats.held();
+    let mut after = None;
     while remaining > 0 {
         let page = queue.peek(after, u32::try_from(remaining).unwrap_or(u32::MAX)).await?;
         remaining = page.next.map_or(0, |_| remaining.saturating_sub(page.messages.len() as u64));
@@ -56,7 +58,8 @@ async fn scan_topic(
     name: &Name,
     mut visit: impl FnMut(Delivery) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let (mut start, mut last) = (Start::Earliest, None);
+    let mut start = Start::Earliest;
+    let mut last = None;
     loop {
         let read = Query::Read { topic: name.clone(), start, cursor: None, limit: u32::MAX };
         let (Answer::Read { next, missed, end }, messages) = client.query_messages(read, Duration::ZERO).await? else {

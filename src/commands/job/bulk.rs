@@ -26,7 +26,8 @@ pub async fn run(
     confirm: Confirm,
     output: Output,
 ) -> Result<(), Failure> {
-    let (filter, (verb, past)) = (args.conditions()?, view::verbs(action));
+    let filter = args.conditions()?;
+    let (verb, past) = view::verbs(action);
     if !action.states().iter().any(|state| filter.has_state(*state)) {
         return Err(Failure::new(Exit::Usage, format!("cannot {verb} jobs with --state {}", joined(&filter.states)))
             .hint(view::applicable_states(action)));
@@ -65,10 +66,12 @@ pub async fn run(
 }
 
 async fn take_steps(actions: &mut [(Name, BulkAction)], total: u64) -> Result<(), Failure> {
-    let (bar, mut reported) = (progress_with("{human_pos} of {human_len} jobs"), runtime::now());
+    let bar = progress_with("{human_pos} of {human_len} jobs");
+    let mut reported = runtime::now();
     bar.set_length(total);
     for (queue, action) in actions {
-        let (before, mut has_more) = (bar.position(), true);
+        let before = bar.position();
+        let mut has_more = true;
         while has_more {
             has_more = action.step().await.context(format_args!("cannot change the jobs of queue {queue}"))?;
             bar.set_position(before + action.progress().changed + action.progress().skipped);

@@ -80,7 +80,8 @@ async fn find_record(client: &Client, id: &str, topics: &[&str]) -> Result<JobRe
         queue: Name,
         job: u64,
     }
-    let (mut records, mut denial) = (Vec::new(), None);
+    let mut records = Vec::new();
+    let mut denial = None;
     let cannot = |error: Error| Failure::from(error).context(format_args!("cannot find the job of result {id}"));
     for topic in topics {
         for writer in ["enqueued", "started"] {

@@ -66,7 +66,8 @@ impl NamedJob {
     }
 
     pub(super) async fn print_dependencies(&self, output: Output) -> Result<(), Failure> {
-        let (mut table, mut next) = (view::dependency_table(), Some(0));
+        let mut table = view::dependency_table();
+        let mut next = Some(0);
         while let Some(from) = next {
             let page = match self.handle.dependencies(from, limits::QUERY_RESULTS_MAX as u32, true).await {
                 Err(Error::Rejected(ErrorCode::WrongJobState { .. })) => {
@@ -84,7 +85,9 @@ impl NamedJob {
     }
 
     pub(super) async fn change(&self, action: JobAction, output: Output) -> Result<(), Failure> {
-        let (name, id, (verb, past)) = (self.name(), self.handle.id(), view::verbs(action));
+        let name = self.name();
+        let id = self.handle.id();
+        let (verb, past) = view::verbs(action);
         match action {
             JobAction::Cancel => {
                 self.handle.cancel().await.context(self.cannot(verb))?;
@@ -170,7 +173,8 @@ impl NamedJob {
     }
 
     fn check_success(&self, info: &JobInfo, deadline: Option<Duration>) -> Result<(), Failure> {
-        let (name, queue) = (format!("job {} of queue {}", info.id, self.queue), &self.queue);
+        let name = format!("job {} of queue {}", info.id, self.queue);
+        let queue = &self.queue;
         let failed = |what: &str| Failure::new(Exit::JobFailed, format!("{name} {what}"));
         Err(match info.state {
             JobState::Acked => return Ok(()),

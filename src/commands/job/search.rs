@@ -67,7 +67,9 @@ impl FilterArgs {
 
     /// The conditions other than the queue.
     pub fn conditions(&self) -> Result<JobFilter, Failure> {
-        let (task, error, text) = (self.task.clone(), self.error.clone(), self.text.clone());
+        let task = self.task.clone();
+        let error = self.error.clone();
+        let text = self.text.clone();
         let filter = JobFilter { states: self.states.clone(), task, since: self.since, until: self.until, error, text };
         filter.check().map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
         Ok(filter)
@@ -133,7 +135,9 @@ pub async fn read_queues<T>(
     named: &[Name],
     read: impl AsyncFn(Queue) -> Result<T, Error>,
 ) -> Result<Vec<(Name, T)>, Failure> {
-    let (mut scope, mut all, read) = (Scope::new(client, named).await?, Vec::new(), &read);
+    let mut scope = Scope::new(client, named).await?;
+    let mut all = Vec::new();
+    let read = &read;
     let reads = scope.queues.clone().into_iter().map(|name| async move { (read(client.queue(&name)).await, name) });
     let mut answers = stream::iter(reads).buffered(CONCURRENT_QUEUES);
     while let Some((answer, name)) = answers.next().await {
@@ -151,8 +155,11 @@ struct InQueue<'a, T> {
 }
 
 pub async fn list(client: &Client, args: &FilterArgs, count: u64, output: Output) -> Result<(), Failure> {
-    let (filter, mut scope) = (args.conditions()?, Scope::new(client, &args.queues).await?);
-    let (mut table, mut left, mut has_more) = (view::job_table(), count, false);
+    let filter = args.conditions()?;
+    let mut scope = Scope::new(client, &args.queues).await?;
+    let mut table = view::job_table();
+    let mut left = count;
+    let mut has_more = false;
     'queues: for queue in scope.queues.clone() {
         let mut next = Some(None);
         while let Some(from) = next {

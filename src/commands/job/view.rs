@@ -81,7 +81,8 @@ pub fn largest_first<'a>(counts: impl Iterator<Item = (&'a Name, &'a JobCounts)>
 
 pub fn summary(groups: &[(&Name, &JobCount)]) -> String {
     let rows = groups.iter().map(|(queue, group)| {
-        let (task, error) = (or_dash(group.task.as_ref()), or_dash(group.error.as_deref().map(printable)));
+        let task = or_dash(group.task.as_ref());
+        let error = or_dash(group.error.as_deref().map(printable));
         [grouped(group.jobs), queue.to_string(), task, group.state.to_string(), error]
     });
     render(

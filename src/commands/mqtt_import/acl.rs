@@ -88,7 +88,8 @@ impl Entry {
     }
 
     fn permissions(&self) -> Result<Vec<Permission>, &'static str> {
-        let (rank, effect) = (if self.is_pattern { "fallback " } else { "" }, if self.is_deny { "deny " } else { "" });
+        let rank = if self.is_pattern { "fallback " } else { "" };
+        let effect = if self.is_deny { "deny " } else { "" };
         let on = self.filter.as_ref().map_or_else(|| "topic:>".to_owned(), |filter| format!("mqtt:{filter}"));
         let parsed = self.actions.iter().map(|action| format!("{rank}{effect}{action} {on}").parse::<Permission>());
         parsed.map(|result| result.map_err(|bad| bad.advice)).collect()
@@ -186,7 +187,8 @@ fn fill_user(patterns: &[Permission], user: &str, version: Option<Version>) -> R
 
 /// The notes on the `topic` lines of `users` and on the `pattern` lines.
 fn notes(users: &BTreeMap<Name, Vec<Entry>>, patterns: &[Entry]) -> Vec<Note> {
-    let (mut has_reads, mut denies) = (false, BTreeSet::new());
+    let mut has_reads = false;
+    let mut denies = BTreeSet::new();
     for entries in users.values().map(Vec::as_slice).chain([patterns]) {
         let reads = || entries.iter().chain(patterns).filter(|it| !it.is_deny && it.actions.contains(&"subscribe"));
         has_reads |= reads().next().is_some();
@@ -236,7 +238,9 @@ impl Translation {
 
     /// Adds the `topic` lines to `users`, and returns the `pattern` lines.
     fn parse(&mut self, acl: &[u8], version: Option<Version>, users: &mut BTreeMap<Name, Vec<Entry>>) -> Vec<Entry> {
-        let (acl, mut section, mut patterns) = (String::from_utf8_lossy(acl), Section::Anonymous, Vec::new());
+        let acl = String::from_utf8_lossy(acl);
+        let mut section = Section::Anonymous;
+        let mut patterns = Vec::new();
         for (line, text) in (1..).zip(acl.lines().map(str::trim_ascii)) {
             let (keyword, rest) = text.split_once([' ', '\t']).unwrap_or((text, ""));
             match (keyword, &section) {
@@ -332,7 +336,9 @@ impl Translation {
     /// The permissions of as many entries as fit into a number of roles, denies first, and whether they include all denies.
     fn fit(&mut self, entries: &mut [Entry], roles: usize) -> (Vec<Permission>, bool) {
         entries.sort_by_key(|entry| !entry.is_deny);
-        let (mut permissions, mut has_all_denies, limit) = (Vec::new(), true, roles * PERMISSIONS_PER_ROLE_MAX);
+        let mut permissions = Vec::new();
+        let mut has_all_denies = true;
+        let limit = roles * PERMISSIONS_PER_ROLE_MAX;
         for entry in entries {
             let mut new = entry.permissions().unwrap_or_default();
             new.retain(|permission| !permissions.contains(permission));
@@ -384,7 +390,8 @@ mod tests {
 
     /// What a client may do with each topic, as in `rw r- --`.
     fn access(translation: &Translation, user: &str, id: &str, topics: &[&str]) -> String {
-        let (namespace, name) = (NamespaceId::DEFAULT, Name::new(user).unwrap());
+        let namespace = NamespaceId::DEFAULT;
+        let name = Name::new(user).unwrap();
         let permissions = translation.users[&name].iter().flat_map(|role| &translation.roles[role]);
         let subject = Subject { namespace, name: stored_name(&name), kind: UserKind::Stored(1) };
         let session = private_name(&subject, &Name::new(id).unwrap());
@@ -404,7 +411,8 @@ mod tests {
     #[test]
     fn lines_keep_their_precedence() {
         let acl = "pattern a/#\nuser ann\ntopic read a/b\npattern deny a/b/#\nuser x+\nuser ann\ntopic deny a/c\n";
-        let (it, topics) = (translated(acl, None), ["a", "a/b", "a/b/c", "a/c"]);
+        let it = translated(acl, None);
+        let topics = ["a", "a/b", "a/b/c", "a/c"];
         assert_eq!(access(&it, "ann", "c", &topics), "rw r- -- --");
         assert_eq!(access(&it, "bob", "c", &topics), "rw -- -- rw");
         assert_eq!(access(&it, "ann", "c#", &topics), "-- r- -- --");
@@ -449,7 +457,8 @@ mod tests {
 
     #[test]
     fn import_without_a_file_shares_no_role_with_another() {
-        let (open, limited) = (translate(None, &BTreeSet::new(), None), translated("pattern a", None));
+        let open = translate(None, &BTreeSet::new(), None);
+        let limited = translated("pattern a", None);
         assert!(open.roles.keys().all(|role| !limited.roles.contains_key(role)));
     }
 

@@ -83,7 +83,8 @@ fn read(path: Option<&Path>) -> Result<Option<Vec<u8>>, Failure> {
 impl Import {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         // Translate before connecting, because a large file would block the connection's heartbeats.
-        let (password_file, acl_file) = (self.password_file.as_deref(), self.acl_file.as_deref());
+        let password_file = self.password_file.as_deref();
+        let acl_file = self.acl_file.as_deref();
         let passwords = PasswordFile::parse(&read(password_file)?.unwrap_or_default());
         let mut problems = Vec::new();
         let mut users = self.further_users(&mut problems)?;
@@ -119,7 +120,8 @@ impl Import {
 
     /// The names of `--user` and `--users-file`.
     fn further_users(&self, problems: &mut Vec<Problem>) -> Result<BTreeSet<Name>, Failure> {
-        let (mut users, file) = (BTreeSet::from_iter(self.users.iter().cloned()), self.users_file.as_deref());
+        let mut users = BTreeSet::from_iter(self.users.iter().cloned());
+        let file = self.users_file.as_deref();
         let text = String::from_utf8(read(file)?.unwrap_or_default())
             .map_err(|error| Failure::new(Exit::Usage, format!("cannot read --users-file: {error}")))?;
         for (line, name) in (1..).zip(text.lines().map(str::trim)).filter(|(_, name)| !name.is_empty()) {

@@ -90,9 +90,11 @@ impl Plan {
     pub fn new(wanted: &Translation, passwords: &PasswordFile, existing: &Existing, overwrite: bool) -> Self {
         let mut plan = Self::default();
         let is_admin = |role: &Name| existing.roles.get(role).is_some_and(|it| it.contains(&Permission::Admin));
-        let (mut updated, mut skipped) = (BTreeSet::new(), BTreeSet::new());
+        let mut updated = BTreeSet::new();
+        let mut skipped = BTreeSet::new();
         for (name, permissions) in &wanted.roles {
-            let (role, permissions) = (name.clone(), permissions.clone());
+            let role = name.clone();
+            let permissions = permissions.clone();
             let obstacle = match existing.roles.get(name) {
                 Some(current) if is_same_set(current, &permissions) => {
                     plan.roles.unchanged += 1;
@@ -126,7 +128,8 @@ impl Plan {
         let mut imported = BTreeSet::new();
         for (original, translated) in &wanted.users {
             let user = &stored_name(original);
-            let (entry, current) = (passwords.users.get(original), existing.users.get(user));
+            let entry = passwords.users.get(original);
+            let current = existing.users.get(user);
             let new_hash = entry.and_then(|it| it.hash.clone()).filter(|_| !existing.same_password.contains(user));
             let roles = &match current {
                 Some(current) if !wanted.has_acl_file => current.clone(),
@@ -350,7 +353,8 @@ mod tests {
 
     #[test]
     fn roles_granted_by_hand_stay_in_every_stage() {
-        let (user, own) = (name("a"), name("mosquitto-user-limits"));
+        let user = name("a");
+        let own = name("mosquitto-user-limits");
         let wanted = translate(Some(b"user a".as_slice()), &BTreeSet::new(), None);
         for old in ["mosquitto-all", "mosquitto-user2-a", "mosquitto-patterns", "mosquitto-patterns-a", SUSPENDED_ROLE]
         {

@@ -55,7 +55,8 @@ pub struct Period {
 
 impl Clusters {
     pub async fn open(backend: Arc<dyn ObjectStore>, keys: Option<AgeKeys>) -> Result<Self, Failure> {
-        let (keys, ids) = (keys.map(AgeKeys::into_shared), Store::clusters(&*backend).await?);
+        let keys = keys.map(AgeKeys::into_shared);
+        let ids = Store::clusters(&*backend).await?;
         let all = ids.into_iter().map(|cluster| Store::new(backend.clone(), keys.clone(), cluster)).collect();
         Ok(Self { location: backend.describe(), all })
     }
@@ -67,7 +68,8 @@ impl Clusters {
 
     /// The clusters whose ids begin with `start`. Fails if there is none.
     pub fn matching(&self, start: Option<&str>) -> Result<Vec<Store>, Failure> {
-        let (location, start) = (&self.location, start.unwrap_or_default());
+        let location = &self.location;
+        let start = start.unwrap_or_default();
         let found = Vec::from_iter(self.all.iter().filter(|it| it.cluster().to_string().starts_with(start)).cloned());
         match found[..] {
             [] if start.is_empty() => Err(Failure::new(Exit::BadData, format!("{location} has no cluster"))),
@@ -78,7 +80,8 @@ impl Clusters {
 
     /// Like [`Self::matching`], without the folders that only `copy-topics` has written, unless all are such.
     pub async fn with_backups(&self, start: Option<&str>) -> Result<Vec<Store>, Failure> {
-        let (matching, mut used) = (self.matching(start)?, Vec::new());
+        let matching = self.matching(start)?;
+        let mut used = Vec::new();
         for store in &matching {
             let is_used = matching.len() == 1
                 || !store.list::<ManifestName>(None).await?.is_empty()

@@ -39,12 +39,14 @@ impl CopyTopics {
         let object_store_endpoint = self.store.object_store_endpoint.clone().filter(|_| self.to.starts_with("s3://"));
         let backend = StoreArgs { object_store: Some(self.to.clone()), object_store_endpoint }.open()?;
         let backend = backend.ok_or_else(|| Failure::new(Exit::Usage, "name the other store with --to"))?;
-        let (keys, bar) = (self.key.read()?.map(AgeKeys::into_shared), progress_with("{human_pos} objects copied"));
+        let keys = self.key.read()?.map(AgeKeys::into_shared);
+        let bar = progress_with("{human_pos} objects copied");
         let mut unreadable = Vec::new();
         for from in Clusters::named_by(&self.store, &self.key).await?.matching(self.cluster_id.as_deref())? {
             let to = Store::new(backend.clone(), keys.clone(), from.cluster());
             to.prepare().await?;
-            let (all, present) = (from.list::<TopicName>(None).await?, to.list::<TopicName>(None).await?);
+            let all = from.list::<TopicName>(None).await?;
+            let present = to.list::<TopicName>(None).await?;
             let absent = stream::iter(all.into_keys().filter(|name| !present.contains_key(name)));
             let mut copies = absent.map(async |name| to.create(name, from.get(name).await?).await).buffered(COPIES_MAX);
             while let Some(copied) = copies.next().await {
@@ -57,7 +59,8 @@ impl CopyTopics {
                 }
             }
         }
-        let (copied, failed) = (bar.position(), counted(unreadable.len() as u64, "object"));
+        let copied = bar.position();
+        let failed = counted(unreadable.len() as u64, "object");
         drop(bar);
         self.output.print(&serde_json::json!({ "copied": copied }), |_| {
             format!("copied {} to {}", counted(copied, "object"), self.to)

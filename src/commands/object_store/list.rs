@@ -60,7 +60,9 @@ struct ClusterListing {
 
 impl List {
     pub async fn run(&self) -> Result<(), Failure> {
-        let (found, mut clusters, mut failure) = (Clusters::named_by(&self.store, &self.key).await?, Vec::new(), None);
+        let found = Clusters::named_by(&self.store, &self.key).await?;
+        let mut clusters = Vec::new();
+        let mut failure = None;
         for store in &found.all {
             let mut timeline = Timeline::load(store).await?;
             clusters.push(list(store, found.identify(store).await?, &mut timeline).await?);
@@ -77,7 +79,8 @@ impl List {
 }
 
 async fn list(store: &Store, identity: Identity, timeline: &mut Timeline) -> Result<ClusterListing, ObjectError> {
-    let (parts, log_bytes) = (store.list::<PartName>(None).await?, timeline.log.values().sum());
+    let parts = store.list::<PartName>(None).await?;
+    let log_bytes = timeline.log.values().sum();
     let from = first_to_check(timeline, &parts);
     check_from(store, timeline, from).await?;
     let (unchecked, restorable) = split_windows(timeline, from);
@@ -125,8 +128,8 @@ async fn check_from(store: &Store, timeline: &mut Timeline, from: u64) -> Result
 }
 
 async fn find_unreadable<N: ObjectName>(store: &Store, names: Vec<N>) -> Result<Vec<(N, ObjectError)>, ObjectError> {
-    let (bar, mut unreadable) =
-        (progress_with(&format!("checking {}, {{pos}} of {}", N::DIRECTORY, names.len())), Vec::new());
+    let bar = progress_with(&format!("checking {}, {{pos}} of {}", N::DIRECTORY, names.len()));
+    let mut unreadable = Vec::new();
     let mut reads =
         stream::iter(names).map(async |name| (name, store.get_diagnosed(name).await.map(drop))).buffered(DOWNLOADS_MAX);
     while let Some((name, read)) = reads.next().await {
@@ -143,7 +146,8 @@ async fn find_unreadable<N: ObjectName>(store: &Store, names: Vec<N>) -> Result<
 fn split_windows(timeline: &Timeline, from: u64) -> (Vec<Window>, Vec<Window>) {
     let mut checked = timeline.clone();
     checked.snapshots.retain(|name, _| name.index >= from);
-    let (mut earlier, later) = (timeline.windows(), checked.windows());
+    let mut earlier = timeline.windows();
+    let later = checked.windows();
     if let Some(boundary) = later.first().map(|window| window.first) {
         earlier.retain(|window| window.first.0 < boundary.0);
         earlier.iter_mut().for_each(|window| window.last = window.last.min(boundary));
@@ -189,7 +193,8 @@ mod tests {
     #[test]
     fn what_is_too_large_to_read_is_unchecked() {
         let split = |bytes_per_entry: u64| {
-            let (utc, horizon) = (Timestamp(0), Horizon::default());
+            let utc = Timestamp(0);
+            let horizon = Horizon::default();
             let snapshot = Snapshot { parts: 1, bytes: 1, utc, completed_at: Time(0), is_secured: false, horizon };
             let timeline = Timeline {
                 snapshots: [1, 8].map(|index| (ManifestName { index, term: 1, nonce: 0 }, snapshot.clone())).into(),

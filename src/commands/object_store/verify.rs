@@ -63,9 +63,11 @@ struct ClusterReport {
 impl Verify {
     pub async fn run(&self) -> Result<(), Failure> {
         let found = Clusters::named_by(&self.store, &self.key).await?;
-        let (stores, mut clusters) = (found.with_backups(self.cluster_id.as_deref()).await?, Vec::new());
+        let stores = found.with_backups(self.cluster_id.as_deref()).await?;
+        let mut clusters = Vec::new();
         // The scratch space has decrypted messages, so a signal must not leave it behind.
-        let (mut interrupt, parent) = (Interrupt::new()?, self.scratch.clone().unwrap_or_else(std::env::temp_dir));
+        let mut interrupt = Interrupt::new()?;
+        let parent = self.scratch.clone().unwrap_or_else(std::env::temp_dir);
         files::create(&parent)?;
         let scratch = files::temporary_directory(&parent, "restante-verify-")?;
         for store in &stores {

@@ -52,7 +52,8 @@ pub struct Override {
 
 impl Declare {
     pub async fn execute(&self, client: &Client) -> Result<(), Failure> {
-        let (target, arguments) = (&self.target, self.arguments.iter().cloned().collect());
+        let target = &self.target;
+        let arguments = self.arguments.iter().cloned().collect();
         let declaration =
             QueueDeclaration { durable: !self.transient, auto_delete: self.auto_delete, exclusive: false, arguments };
         let is_new = client.routing().declare_queue(&target.queue, declaration).await;
@@ -62,7 +63,8 @@ impl Declare {
 
 impl Override {
     pub async fn execute(&self, client: &Client) -> Result<(), Failure> {
-        let (target, routing) = (&self.target, client.routing());
+        let target = &self.target;
+        let routing = client.routing();
         let found = routing.queue(&target.queue).await.and_then(|it| it.ok_or(Error::Rejected(ErrorCode::NoSuchQueue)));
         let mut queue: DeclaredQueueInfo = found.context(target.cannot("change"))?;
         let mut changed = self.arguments.iter().map(|(name, _)| name).chain(&self.reset);

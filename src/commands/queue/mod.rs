@@ -387,7 +387,8 @@ impl Target {
     }
 
     async fn declare(&self, client: &Client, settings: &SettingArgs, confirm: Confirm) -> Result<(), Failure> {
-        let (name, before) = (&self.queue, self.find(client).await.context(self.cannot("create"))?);
+        let name = &self.queue;
+        let before = self.find(client).await.context(self.cannot("create"))?;
         if let Some(queue) = &before {
             confirm.ask(format!("changing queue {name}"), async { Ok(settings.effect(client, queue).await) }).await?;
         }
@@ -436,7 +437,8 @@ impl Target {
 
 impl Redrive {
     async fn execute(&self, client: &Client) -> Result<(), Failure> {
-        let (target @ Target { queue, output }, to) = (&self.target, self.to.as_deref());
+        let target @ Target { queue, output } = &self.target;
+        let to = self.to.as_deref();
         if let Some((from, up_to)) = self.from.zip(self.up_to).filter(|(from, up_to)| from > up_to) {
             return Err(Failure::new(Exit::Usage, format!("--from {from} is greater than --up-to {up_to}")));
         }
@@ -468,8 +470,10 @@ impl Redrive {
 
     /// Moves the messages in the range, in as many steps as the cluster needs.
     async fn move_range(&self, client: &Client) -> Result<Redriven, Failure> {
-        let (mut from, mut up_to) = (Offset(self.from.unwrap_or(0)), self.up_to.map(Offset));
-        let (target, mut total) = (&self.target, Redriven::default());
+        let mut from = Offset(self.from.unwrap_or(0));
+        let mut up_to = self.up_to.map(Offset);
+        let target = &self.target;
+        let mut total = Redriven::default();
         loop {
             let step = Operation::Redrive { queue: target.queue.clone(), to: self.to.clone(), from, up_to };
             let (moved, skipped, next) = match client.operate(step).await {
@@ -488,7 +492,8 @@ impl Redrive {
             };
             total = Redriven { moved: total.moved + moved, skipped: total.skipped + skipped };
             let Some((first, last)) = next else { return Ok(total) };
-            (from, up_to) = (first, Some(last));
+            from = first;
+            up_to = Some(last);
         }
     }
 }

@@ -101,7 +101,9 @@ impl SettingArgs {
     /// What `queue` loses to a shorter TTL of messages or of results, or to a lower limit if it drops its oldest
     /// messages. The text follows "would".
     pub async fn effect(&self, client: &Client, queue: &QueueInfo) -> Option<String> {
-        let (old, new, stats) = (&queue.settings, self.applied_to(&queue.settings)?, &queue.stats);
+        let old = &queue.settings;
+        let new = self.applied_to(&queue.settings)?;
+        let stats = &queue.stats;
         let mut loss = Loss::default();
         if new.ttl_ms != old.ttl_ms && new.ttl_ms.is_some_and(|ttl| stats.oldest_age_ms >= Some(ttl)) {
             loss = Loss::up_to(stats.held() - stats.in_flight);

@@ -66,7 +66,8 @@ fn job_lines(queue: &QueueInfo) -> Vec<(&'static str, String)> {
             ("suspects", format!("{}, to be isolated because workers died repeatedly", grouped(queue.suspects)))
         }),
         (queue.declined > 0).then(|| {
-            let (some, all) = (counted(queue.declined, "job"), grouped(queue.declined_by_all));
+            let some = counted(queue.declined, "job");
+            let all = grouped(queue.declined_by_all);
             ("declined", format!("{some} that a worker cannot run; no connected worker can run {all} of them"))
         }),
         limited.map(|text| ("limited", text.to_owned())),
@@ -145,7 +146,8 @@ pub fn consumers(queue: &Name, consumers: &[ConsumerInfo], pollers: &[Poller]) -
         ]
     };
     let poller_row = |poller: &Poller| {
-        let ([name, host, pid], dash) = (cells(&poller.label), || or_dash(None));
+        let [name, host, pid] = cells(&poller.label);
+        let dash = || or_dash(None);
         let servers = if poller.servers.is_empty() { dash() } else { joined(&poller.servers) };
         ["polling".to_owned(), name, host, pid, servers, dash(), grouped(poller.in_flight), dash(), dash()]
     };
@@ -183,7 +185,8 @@ pub fn print_peeked(QueuedMessage { message, state, bookmark }: &QueuedMessage, 
             MessageState::Blocked => ("blocked", String::new()),
             MessageState::Retrying { at } => ("retrying", format!("\n        next attempt at {at}")),
         };
-        let (offset, id) = (message.offset.0, message.message_id);
+        let offset = message.offset.0;
+        let id = message.message_id;
         format!("{offset:>6}  job {id}  {state:<9}  {}{}{next}", view.summary(), view.failures())
     })
 }

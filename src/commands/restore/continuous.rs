@@ -61,8 +61,8 @@ impl ContinuousArgs {
             return Err(Failure::new(Exit::Usage, "name a backup file, or an object store with --object-store"));
         };
         let clusters = Clusters::open(backend, keys).await?;
-        let (location, mut stores) =
-            (clusters.location.clone(), clusters.with_backups(self.cluster_id.as_deref()).await?);
+        let location = clusters.location.clone();
+        let mut stores = clusters.with_backups(self.cluster_id.as_deref()).await?;
         if stores.len() > 1 {
             let mut text = format!("{location} has several clusters; choose one with --cluster-id:");
             for store in &stores {
@@ -88,8 +88,8 @@ impl Chosen {
         disks: Vec<Arc<dyn Disk>>,
         options: RestoreOptions,
     ) -> Result<RestoredPoint, Failure> {
-        let (bar, limits) =
-            (progress_with("restoring, at log index {human_pos}"), restante_broker::WorkLimits::default());
+        let bar = progress_with("restoring, at log index {human_pos}");
+        let limits = restante_broker::WorkLimits::default();
         let mut progress = |index| bar.set_position(index);
         let restored =
             restore_point(&self.store, (self.point, &mut self.timeline), disks, options, limits, &mut progress).await;

@@ -97,8 +97,8 @@ impl RestoreReport {
             Source::File(file) => file.text(),
             Source::Continuous(point) => point.text(),
         };
-        let (directories, auth) =
-            (self.directories.join(", "), if self.requires_authentication { "--auth and " } else { "" });
+        let directories = self.directories.join(", ");
+        let auth = if self.requires_authentication { "--auth and " } else { "" };
         let mut text = format!(
             "restored {source}data directories: {directories}\nStart all servers with {auth}the same --cluster list to \
              bootstrap the new cluster.\n"
@@ -122,8 +122,8 @@ impl RestoreReport {
         let Overdue { queues, topics, message_ttls, schedules } = &self.overdue;
         let expiring = [("queue", queues), ("topic", topics)].into_iter().filter(|(_, names)| !names.is_empty());
         let mut lines = Vec::from_iter(expiring.map(|(kind, names)| {
-            let (shown, more) =
-                (names[..names.len().min(NAMES_SHOWN)].join(", "), if names.len() > NAMES_SHOWN { ", …" } else { "" });
+            let shown = names[..names.len().min(NAMES_SHOWN)].join(", ");
+            let more = if names.len() > NAMES_SHOWN { ", …" } else { "" };
             format!("messages expire by the age limit of {}: {shown}{more}", counted(names.len() as u64, kind))
         }));
         lines.extend(message_ttls.then(|| "messages expire by their own TTL".to_owned()));
@@ -187,7 +187,9 @@ impl Restore {
         keys: Option<&AgeKeys>,
         directories: &[PathBuf],
     ) -> Result<RestoreReport, Failure> {
-        let (file, disks, options) = (open_backup(path, keys)?, self.create(directories)?, self.options());
+        let file = open_backup(path, keys)?;
+        let disks = self.create(directories)?;
+        let options = self.options();
         let restored = runtime::blocking(move || restore_with(&*file, disks, options)).await;
         let Restored { contents, new } = restored.map_err(|error| Failure::from(error).context(path.display()))?;
         Ok(RestoreReport {

@@ -60,7 +60,8 @@ impl Listener {
             (None, None) => None,
             _ => return Err("tls-cert and tls-key must be given together".to_owned()),
         };
-        let (is_plaintext, client_auth) = (fields.switch("plaintext")?, fields.client_auth()?);
+        let is_plaintext = fields.switch("plaintext")?;
+        let client_auth = fields.client_auth()?;
         if is_plaintext && (identity.is_some() || client_auth.is_some()) {
             return Err("plaintext excludes tls-cert and client-ca".to_owned());
         }
@@ -123,7 +124,8 @@ impl<'a> Fields<'a> {
     }
 
     fn client_auth(&self) -> Result<Option<ClientAuth>, String> {
-        let (is_required, is_user) = (self.switch("require-certificate")?, self.switch("certificate-as-user")?);
+        let is_required = self.switch("require-certificate")?;
+        let is_user = self.switch("certificate-as-user")?;
         let login = if is_user { CertificateLogin::Always } else { CertificateLogin::Never };
         match (self.path("client-ca"), self.path("client-crl"), is_required || is_user) {
             (Some(ca), crl, true) => Ok(Some(ClientAuth { ca, crl, is_required, login })),

@@ -75,7 +75,8 @@ pub fn warn_if_only_local(listen: &str) {
         && let Some(first) = addresses.first()
         && addresses.iter().all(|address| address.ip().is_loopback())
     {
-        let (ip, port) = (first.ip(), first.port());
+        let ip = first.ip();
+        let port = first.port();
         tracing::warn!(
             "{listen} resolves to {ip} on this machine, so no other can connect; add `--listen 0.0.0.0:{port}`"
         );
@@ -215,7 +216,8 @@ mod tests {
     }
 
     fn member(listen: &str, cluster: &str) -> Stored {
-        let (name, ClusterList(cluster)) = (Name::new("b").unwrap(), cluster.parse().unwrap());
+        let name = Name::new("b").unwrap();
+        let ClusterList(cluster) = cluster.parse().unwrap();
         let addresses = Addresses { name: name.clone(), listen: listen.to_owned(), uses_tls: false, cluster };
         Stored { addresses: Some(addresses), owner: Some(name), has_cluster_data: true }
     }
@@ -238,7 +240,8 @@ mod tests {
 
     #[test]
     fn restart_takes_defaults_from_the_data_directory() {
-        let (local, plain) = (member("127.0.0.1:1", "b=127.0.0.1:1"), member("h:1", "a=g:1,b=h:1"));
+        let local = member("127.0.0.1:1", "b=127.0.0.1:1");
+        let plain = member("h:1", "a=g:1,b=h:1");
         let named = member("10.0.0.2:1", "a=g:1,b=h:1");
         for (stored, flags, expected) in [
             (&local, "", "b 127.0.0.1:1 b=127.0.0.1:1"),

@@ -27,7 +27,8 @@ impl Recorder {
 
     /// Records this server's own settings, and the other servers of `cluster`.
     pub async fn record(&mut self, settings: &Settings, cluster: &[ServerAddress]) -> io::Result<()> {
-        let (name, listen) = (settings.name.clone(), settings.listen.clone());
+        let name = settings.name.clone();
+        let listen = settings.listen.clone();
         let own = ServerAddress { name: name.clone(), address: settings.address().to_owned() };
         let cluster = cluster.iter().filter(|server| server.name != name).cloned().chain([own]).collect();
         let addresses = Addresses { name, listen, uses_tls: settings.client_tls().is_some(), cluster };
@@ -41,7 +42,8 @@ impl Recorder {
     /// Follows the membership. If `is_listed`, it also warns of each difference from the configured list.
     pub async fn run(mut self, broker: &Broker, is_listed: bool) -> Infallible {
         let settings = broker.settings();
-        let (mut cluster, mut reported) = (settings.servers(), Vec::new());
+        let mut cluster = settings.servers();
+        let mut reported = Vec::new();
         loop {
             // Until the data has been loaded, it may turn out to be unusable, and must then stay untouched.
             if let Some(members) = broker.members() {

@@ -176,7 +176,8 @@ impl Serve {
 
     /// Runs the server until a signal or a fatal error.
     pub async fn run(&self, reloader: Reloader) -> Result<(), Failure> {
-        let (mut interrupt, hangup) = (Interrupt::new()?, Hangup::new()?);
+        let mut interrupt = Interrupt::new()?;
+        let hangup = Hangup::new()?;
         if let Some(parent) = self.die_with_parent {
             parent::die_with(parent)?;
         }
@@ -245,7 +246,8 @@ impl Serve {
             object_store: self.object_store.store.open()?,
         };
         let server = Server::bind(settings, host).await.map_err(|error| to_failure(&error))?;
-        let (stored, settings) = (self.location.stored(), server.broker().settings());
+        let stored = self.location.stored();
+        let settings = server.broker().settings();
         // Only now is the directory locked, and known to be a data directory of this version.
         files::make_private(&self.location.data);
         if settings.auth.is_some() {
@@ -299,7 +301,8 @@ impl Serve {
         self.proxy.apply(&mut settings);
         self.mqtt.apply(&mut settings);
         settings.zone.clone_from(&self.zone);
-        (settings.max_voters, settings.voter_timeout) = (self.voters, self.voter_timeout);
+        settings.max_voters = self.voters;
+        settings.voter_timeout = self.voter_timeout;
         settings.heartbeat = self.heartbeat;
         settings.election_timeout = self.election_timeout;
         settings.connections = self.connections;
@@ -332,7 +335,8 @@ impl Serve {
 
     /// Applies the disk sizes that were given. If only one of the two WAL sizes was, the other adapts to it.
     fn apply_sizes(&self, settings: &mut Settings) {
-        let (segment, interval) = (settings.segment_bytes, settings.checkpoint_interval_bytes);
+        let segment = settings.segment_bytes;
+        let interval = settings.checkpoint_interval_bytes;
         (settings.segment_bytes, settings.checkpoint_interval_bytes) =
             match (self.segment, self.checkpoint_interval_bytes) {
                 (Some(Size(segment)), Some(Size(interval))) => (segment, interval),
@@ -404,7 +408,9 @@ mod tests {
         let arguments = Arguments::try_parse_from(line).unwrap();
         let Command::Serve(serve) = arguments.command else { unreachable!("parsed a serve command") };
         let settings = serve.settings().unwrap();
-        let (name, listen, cluster) = (settings.name.clone(), settings.listen.clone(), settings.cluster.clone());
+        let name = settings.name.clone();
+        let listen = settings.listen.clone();
+        let cluster = settings.cluster.clone();
         let mut expected = Settings::new(name, listen, cluster);
         expected.set_memory_limit(memory::default_limit());
         expected.fit_volume(RealDisk::volume_bytes(Path::new("a")).unwrap_or(u64::MAX)).unwrap();
@@ -422,7 +428,9 @@ mod tests {
 
     #[test]
     fn peer_protocol_is_open_only_on_loopback_or_by_choice() {
-        let (local, single, remote) = ("a=localhost:1,b=localhost:2", "a=h:1", "a=h:1,b=i:1");
+        let local = "a=localhost:1,b=localhost:2";
+        let single = "a=h:1";
+        let remote = "a=h:1,b=i:1";
         for (cluster, flags, expected) in [
             (local, "--auth", Ok(true)),
             (remote, "--insecure", Ok(true)),

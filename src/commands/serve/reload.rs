@@ -51,10 +51,12 @@ impl Reloader {
 
     /// Changes nothing unless the whole configuration is valid.
     async fn reload(&mut self, broker: &Broker) -> Result<(), Failure> {
-        let (read, tls) = (self.read, broker.settings().tls.clone());
+        let read = self.read;
+        let tls = broker.settings().tls.clone();
         let loaded = runtime::blocking(move || {
             let configuration = read()?;
-            let (settings, filter) = (configuration.serve.settings()?, configuration.logging.filter(true)?);
+            let settings = configuration.serve.settings()?;
+            let filter = configuration.logging.filter(true)?;
             let reloaded = tls.map_or(Ok(false), |tls| tls.reload());
             let has_new_tls = reloaded.map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
             Ok::<_, Failure>((configuration.values, settings, filter, has_new_tls))

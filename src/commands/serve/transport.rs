@@ -74,8 +74,10 @@ fn add_listener(
     files: &mut ServerFiles,
     insecure: bool,
 ) -> Result<(), Failure> {
-    let (added, tls) = (listener.settings(&settings.listen), listener.files(files.clients.get(&None)));
-    let (address, has_auth) = (&added.address, settings.auth.is_some());
+    let added = listener.settings(&settings.listen);
+    let tls = listener.files(files.clients.get(&None));
+    let address = &added.address;
+    let has_auth = settings.auth.is_some();
     if *address == settings.listen || settings.listeners.iter().any(|other| other.address == *address) {
         return Err(usage(format!("the listen address {address} is given twice")));
     }
@@ -177,7 +179,8 @@ impl TransportArgs {
         if self.client_crl.is_some() && self.client_ca.is_none() {
             return Err(usage("--client-crl needs --client-ca"));
         }
-        let (crl, login) = (self.client_crl.clone(), CertificateLogin::Fallback);
+        let crl = self.client_crl.clone();
+        let login = CertificateLogin::Fallback;
         let client_auth = self.client_ca.clone().map(|ca| ClientAuth { ca, crl, is_required: false, login });
         let main = identity.map(|identity| (None, ClientFiles { identity, client_auth }));
         Ok(ServerFiles { clients: main.into_iter().collect(), peers })

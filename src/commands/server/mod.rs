@@ -419,7 +419,8 @@ pub fn other_voters(view: &ClusterView, server: &Name) -> u64 {
 
 /// Returns a warning if stopping the drained `server` would lose the quorum.
 fn quorum_warning(view: &ClusterView, server: &Name) -> Option<String> {
-    let (all, others) = (view.voters, other_voters(view, server));
+    let all = view.voters;
+    let others = other_voters(view, server);
     (others <= all / 2).then(|| {
         format!(
             "stopping it loses the quorum ({others} of {all} servers would remain), so keep the \

@@ -94,7 +94,8 @@ pub async fn fetch_view(connection: &Connection, digest: bool) -> Result<Cluster
     // A server of 0.2.0 does not say that it has compared nothing.
     if let Some(problem) = view.uncompared_digests().filter(|problem| !view.problems.contains(problem)) {
         if view.health == Health::Healthy {
-            (view.health, view.headline) = (Health::Degraded, problem.message.clone());
+            view.health = Health::Degraded;
+            view.headline = problem.message.clone();
         }
         view.problems.insert(view.problems.partition_point(|it| it.severity >= problem.severity), problem);
     }
@@ -108,7 +109,8 @@ async fn best_answer(connection: &Connection) -> Result<(&str, ClusterView), Fai
         (address.as_str(), ask(connection, address, false).await)
     });
     let mut attempts: FuturesUnordered<_> = attempts.collect();
-    let (mut answers, mut errors) = (Vec::new(), Vec::new());
+    let mut answers = Vec::new();
+    let mut errors = Vec::new();
     while let Some((address, result)) = attempts.next().await {
         match result {
             Ok(answer) if answer.leader.is_some() => return Ok((address, answer)),

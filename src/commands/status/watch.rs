@@ -66,7 +66,8 @@ async fn refresh<L: Future<Output = Result<View, Failure>>>(
             }
             None => {}
         }
-        (*last, last_content) = (Some(shown), Some(content));
+        *last = Some(shown);
+        last_content = Some(content);
         runtime::sleep(interval).await;
     }
 }
@@ -78,7 +79,8 @@ fn without_clocks(mut view: View) -> View {
         store.backup_lag_ms = store.backup_lag_ms.map(|_| 0);
     }
     for server in &mut cluster.servers {
-        (server.last_seen, server.clock_skew_ms) = (None, None);
+        server.last_seen = None;
+        server.clock_skew_ms = None;
         if let Some(details) = &mut server.details {
             details.uptime_ms = 0;
         }

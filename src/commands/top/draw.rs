@@ -82,7 +82,8 @@ fn compact(number: u64) -> String {
         return grouped(number);
     }
     let exponent = number.ilog10() / 3;
-    let (tenths, unit) = (number / 10_u64.pow(3 * exponent - 1), char::from(b" kMGTPE"[exponent as usize]));
+    let tenths = number / 10_u64.pow(3 * exponent - 1);
+    let unit = char::from(b" kMGTPE"[exponent as usize]);
     if tenths < 1000 { format!("{}.{}{unit}", tenths / 10, tenths % 10) } else { format!("{}{unit}", tenths / 10) }
 }
 
@@ -175,7 +176,9 @@ fn servers(cluster: &ClusterView, rows: usize, width: usize) -> Lines {
         title = format!("{rows} OF {} SERVERS", shown.len());
     }
     let row = |server: &ServerView| {
-        let (own, role, state) = (server.details.as_ref(), text(&status::role(server)), text(&status::state(server)));
+        let own = server.details.as_ref();
+        let role = text(&status::role(server));
+        let state = text(&status::state(server));
         vec![
             text(&server.name),
             match server.state {
@@ -237,7 +240,8 @@ fn busiest(queues: &[Item], rows: usize, width: usize) -> Lines {
 
 fn stuck(queues: &[Item], rows: usize, width: usize) -> Lines {
     let rows = queue_rows(queues, rows, |item, queue| {
-        let (stats, age) = (&item.stats, Span::from(age(item.stats.oldest_age_ms)));
+        let stats = &item.stats;
+        let age = Span::from(age(item.stats.oldest_age_ms));
         vec![text(&item.name), count(stats.held()), age, cause(item, queue), count(stats.consumers.into())]
     });
     let columns = [("STUCK QUEUES", Left), ("DEPTH", Right), ("OLDEST", Right), ("WHY", Left), ("CONSUMERS", Right)];
@@ -436,7 +440,8 @@ mod tests {
     fn screen_names_limits_stalled_processes_and_large_inboxes() {
         let mut queues = vec![queue("limited", 6000, None), queue("video", 90_000, Some("b"))];
         if let Details::Queue(QueueDetails { stalled_consumer: Some(consumer), .. }) = &mut queues[1].details {
-            (consumer.label.host, consumer.label.pid) = (Some("web-3".to_owned()), Some(4711));
+            consumer.label.host = Some("web-3".to_owned());
+            consumer.label.pid = Some(4711);
         }
         let mut snapshot = snapshot(&["a", "b", "c"].map(str::to_owned), queues, 1200);
         snapshot.traffic.as_mut().unwrap().inboxes = vec![queue("bob", 4800, None)];

@@ -61,7 +61,8 @@ pub fn table(columns: &[(&str, Align)], rows: Vec<Vec<Span<'static>>>, width: us
         let cells = row.into_iter().zip(&widths).zip(columns).enumerate();
         let spans = cells.flat_map(|(index, ((cell, width), (_, align)))| {
             let cell = shorten(cell, *width, width / 3);
-            let (gap, padding) = (if index == 0 { 0 } else { GAP }, width.saturating_sub(cell.width()));
+            let gap = if index == 0 { 0 } else { GAP };
+            let padding = width.saturating_sub(cell.width());
             let (before, after) = if *align == Align::Left { (gap, padding) } else { (gap + padding, 0) };
             [Span::from(" ".repeat(before)), cell, Span::from(" ".repeat(after))]
         });
@@ -76,7 +77,8 @@ pub fn share<const N: usize>(mut lines: usize, wanted: [usize; N]) -> [usize; N]
     while lines > 0 && given != wanted {
         for (given, wanted) in given.iter_mut().zip(wanted) {
             if lines > 0 && *given < wanted {
-                (*given, lines) = (*given + 1, lines - 1);
+                *given += 1;
+                lines -= 1;
             }
         }
     }

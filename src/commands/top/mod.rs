@@ -96,7 +96,8 @@ async fn show(
     }));
     loop {
         terminal.draw(|frame| {
-            let (width, height) = (frame.area().width.into(), frame.area().height.into());
+            let width = frame.area().width.into();
+            let height = frame.area().height.into();
             let lines = match &shown {
                 Ok(snapshot) => draw::screen(snapshot, width, height),
                 Err(failure) => draw::failure(&failure.text, width),

@@ -292,7 +292,9 @@ impl Retain {
 
 /// What the `log` of `topic` loses when its retention changes to `new`.
 async fn loss(log: &TopicLog, client: &Client, topic: &Name, new: Retention) -> Loss {
-    let (old, stats, mut loss) = (log.retention, &log.stats, Loss::default());
+    let old = log.retention;
+    let stats = &log.stats;
+    let mut loss = Loss::default();
     if (new.max_messages, new.max_bytes) != (old.max_messages, old.max_bytes) {
         loss = Loss::beyond(stats, confirm::limit(client, new.max_messages, new.max_bytes).await);
     }

@@ -86,12 +86,14 @@ impl Read {
             tokio::task::yield_now().await;
             let Some(mut event) = reader.next().await else { break };
             // Nothing is awaited until the lines are printed, so that a signal cannot commit a message that was not.
-            let (mut lines, mut last) = (String::new(), None);
+            let mut lines = String::new();
+            let mut last = None;
             let other = loop {
                 let Ok(TopicEvent::Message(message)) = event else { break Some(event) };
                 lines.push_str(&consume::line(&message, self.output));
                 lines.push('\n');
-                (last, remaining) = (Some(message), remaining - 1);
+                last = Some(message);
+                remaining -= 1;
                 if lines.len() >= consume::PRINT_BYTES || !wants_more(reader, remaining) {
                     break None;
                 }

@@ -13,7 +13,8 @@ use crate::common::{files, output};
 /// Writes one line of JSON for each dependency to a private file, which is deleted on drop. Waits through an outage.
 pub async fn write(job: &JobContext) -> Result<TempPath, Failure> {
     let failed = |error: io::Error| files::io_failure("write to", &std::env::temp_dir(), &error);
-    let (mut file, mut next) = (NamedTempFile::with_prefix("restante-dependencies-").map_err(failed)?, Some(0));
+    let mut file = NamedTempFile::with_prefix("restante-dependencies-").map_err(failed)?;
+    let mut next = Some(0);
     while let Some(from) = next {
         let page = match job.dependencies(from, limits::QUERY_RESULTS_MAX as u32).await {
             Err(Error::TimedOut { .. } | Error::Unreachable { .. }) => continue,

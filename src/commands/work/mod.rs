@@ -249,13 +249,18 @@ impl Work {
         interrupt: &mut Interrupt,
         state: &State,
     ) -> Result<(), Failure> {
-        let (path, arguments) = (self.command[0].clone(), self.command[1..].to_vec());
+        let path = self.command[0].clone();
+        let arguments = self.command[1..].to_vec();
         let program =
             Program { path, arguments, timeout: self.job_timeout, kill_after: self.kill_after, ..Program::default() };
         let mut running = FuturesUnordered::new();
-        let (mut endings, mut failure, mut error) = ([0; 8], None, None);
-        let (mut is_open, mut signals) = (true, 0);
-        let (mut grace, mut last_wait) = (pin!(Fuse::terminated()), pin!(Fuse::terminated()));
+        let mut endings = [0; 8];
+        let mut failure = None;
+        let mut error = None;
+        let mut is_open = true;
+        let mut signals = 0;
+        let mut grace = pin!(Fuse::terminated());
+        let mut last_wait = pin!(Fuse::terminated());
         while is_open || !running.is_empty() {
             tokio::select! {
                 biased;

@@ -281,8 +281,8 @@ async fn consumer_outlives_its_token_if_the_source_has_a_new_one() {
 #[tokio::test]
 async fn imported_and_generated_passwords_log_in() {
     let cluster = SecureCluster::start(1, "");
-    let (file, (short, hash)) =
-        (tempfile::NamedTempFile::new().unwrap(), restante_proto::request::samples::PASSWORD_HASHES[0]);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let (short, hash) = restante_proto::request::samples::PASSWORD_HASHES[0];
     let import = |flags: &str| run(cluster.command(&format!("mqtt import {flags} --password-file")).arg(file.path()));
     fs::write(&file, format!("Hall Lamp:{hash}\n")).unwrap();
     assert_eq!(import("--json --dry-run").json()["users"]["created"], 1);

@@ -82,7 +82,8 @@ fn failover_and_power_cut_lose_nothing() {
     assert!(w5["killed"]["what"].as_str().is_some_and(|what| what.starts_with("server ")), "{w5}");
     assert_eq!((&w5["confirmed"], &w5["confirmed_never_delivered_2of3"]), (&w5["scheduled"], &Value::from(0)), "{w5}");
     assert_eq!(w6["confirmed"], 20_000, "{w6}");
-    let (before, first) = (w6["acks_before_cut"].as_u64(), w6["first_delivery_after_start_ms"].as_f64());
+    let before = w6["acks_before_cut"].as_u64();
+    let first = w6["first_delivery_after_start_ms"].as_f64();
     assert!(before >= Some(15_000) && before < Some(20_000), "the cut comes under load: {w6}");
     assert!(first > Some(0.0), "nothing was delivered while all were dead: {w6}");
 }
@@ -91,7 +92,8 @@ fn failover_and_power_cut_lose_nothing() {
 fn batch_and_deep_backlog_workloads_deliver_everything() {
     let results = bench(&["batch", "w8", "--messages", "10001", "--inboxes", "7", "--ttl", "1h"]);
     let of = |workload: &str| results.iter().find(|result| result["w"] == workload).unwrap();
-    let (batch, w8) = (of("batch"), of("w8"));
+    let batch = of("batch");
+    let w8 = of("w8");
     assert_clean(batch);
     assert_clean(w8);
     assert!(w8["delivered"] == 3000 && w8["empty"]["left"] == 0, "{w8}");

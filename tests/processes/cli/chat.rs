@@ -18,7 +18,8 @@ impl ChatProcess {
         let mut command = cluster.restante(&[&["chat"], arguments].concat());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the command can be started");
-        let (input, out) = (child.stdin.take(), child.stdout.take().expect("a pipe"));
+        let input = child.stdin.take();
+        let out = child.stdout.take().expect("a pipe");
         let (sender, lines) = channel();
         std::thread::spawn(move || {
             BufReader::new(out).lines().map_while(Result::ok).try_for_each(|line| sender.send(line)).ok();

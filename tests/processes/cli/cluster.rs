@@ -80,7 +80,8 @@ fn rejections_give_a_reason(cluster: &Cluster) {
 
 fn register_at_named_server(cluster: &Cluster) {
     for index in 0..cluster.len() {
-        let (name, server) = (format!("at-{index}"), cluster.name(index));
+        let name = format!("at-{index}");
+        let server = cluster.name(index);
         let registered = cluster.run(&["register", &name, "--server", &server, "--json"]).json();
         assert_eq!(registered["server"], server.as_str());
         // A single server address is enough to reach the cluster.
@@ -242,7 +243,8 @@ fn sigterm_stops_server_gracefully() {
 fn data_of_another_server_or_version_is_not_touched() {
     let mut cluster = Cluster::start(3);
     cluster.kill_all();
-    let (a, b) = (cluster.data(0), cluster.directory().join("moved"));
+    let a = cluster.data(0);
+    let b = cluster.directory().join("moved");
     fs::rename(&a, &b).unwrap();
     let mut serve = restante();
     let address = cluster.address(1);
@@ -272,7 +274,8 @@ fn pid_in(line: &str) -> u32 {
 fn the_demo_ends_with_zeros_and_leaves_nothing() {
     let temporary = tempfile::tempdir().unwrap();
     let ran = run(&mut demo(temporary.path(), &["--json", "--messages", "3000"]));
-    let (narration, report) = (ran.stderr.clone(), ran.json());
+    let narration = ran.stderr.clone();
+    let report = ran.json();
     assert_eq!(report["ok"], true, "{report:#}");
     for (what, count) in [("sent", 3006), ("accepted", 3006), ("delivered", 3006)] {
         assert_eq!(report["counts"][what], count, "{report:#}");

@@ -81,7 +81,9 @@ fn answer(cluster: &Cluster, line: &str, reply: &str) -> (Option<i32>, String) {
         };
     }
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("`script` is installed");
-    let (mut input, mut output, mut printed) = (child.stdin.take().unwrap(), child.stdout.take().unwrap(), Vec::new());
+    let mut input = child.stdin.take().unwrap();
+    let mut output = child.stdout.take().unwrap();
+    let mut printed = Vec::new();
     while !printed.ends_with(b"[y/N] ") {
         let mut byte = [0];
         assert!(output.read_exact(&mut byte).is_ok(), "no question in {:?}", String::from_utf8_lossy(&printed));

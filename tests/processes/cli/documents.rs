@@ -46,7 +46,8 @@ fn check(path: &str, end: Option<&str>) {
     let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).expect(path);
     let commands = commands(end.map_or(&*text, |end| text.split_once(end).expect(end).0));
     assert!(!commands.is_empty(), "{path} has no session");
-    let (cluster, mut ids) = (Cluster::start(1), BTreeMap::<&str, String>::new());
+    let cluster = Cluster::start(1);
+    let mut ids = BTreeMap::<&str, String>::new();
     for (command, expected) in commands {
         let command: Vec<&str> = command.split(' ').map(|word| ids.get(word).map_or(word, String::as_str)).collect();
         let command = command.join(" ");
@@ -68,7 +69,8 @@ fn check(path: &str, end: Option<&str>) {
         };
         let is_same = expected.len() == printed.lines().count()
             && expected.iter().zip(printed.lines()).all(|(shown, actual)| {
-                let (shown, actual) = (words(shown), words(actual));
+                let shown = words(shown);
+                let actual = words(actual);
                 shown.len() == actual.len() && shown.into_iter().zip(actual).all(&mut agree)
             });
         assert!(is_same, "{path}: `{command}` printed\n{printed}\nand not\n{}", expected.join("\n"));

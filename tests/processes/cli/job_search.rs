@@ -42,7 +42,8 @@ fn one_command_retries_the_dead_jobs_of_one_task_in_all_queues() {
 #[test]
 fn job_is_found_by_any_of_its_ids() {
     let cluster = with_queue("");
-    let (id, result) = (send(&cluster, "x"), "0f".repeat(16));
+    let id = send(&cluster, "x");
+    let result = "0f".repeat(16);
     cli(&cluster, &format!("job show {result}")).fails(3, "no record");
     cli(&cluster, "topic retain django.task-records --last-per-key").ok();
     let record = json!({ "queue": "jobs", "job": id });

@@ -150,7 +150,8 @@ fn retries_are_spread_out_and_can_all_be_run_now() {
 #[test]
 fn cancelling_a_job_terminates_its_program_and_the_worker_continues() {
     let cluster = with_queue("--keep-results 1h");
-    let (running, delayed) = (send(&cluster, "slow"), send(&cluster, "--delay 1h x"));
+    let running = send(&cluster, "slow");
+    let delayed = send(&cluster, "--delay 1h x");
     // The child ignores SIGTERM, and must not survive the program.
     let script = "grep -q slow || exit 0; trap 'echo TERM >> trace; exit 1' TERM; \
                   (trap '' TERM; exec sleep 600 >/dev/null 2>&1) & echo $! >> trace; wait";

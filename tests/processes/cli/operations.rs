@@ -185,7 +185,9 @@ fn drained_server_serves_only_as_last_resort() {
     cluster.run(&["register", "alice"]).ok();
     let send = ["send", "--from", "alice", "--to", "alice", "hello"];
     let leader = cluster.wait_for_leader();
-    let (first, second, last) = (leader, (leader + 1) % 3, (leader + 2) % 3);
+    let first = leader;
+    let second = (leader + 1) % 3;
+    let last = (leader + 2) % 3;
     for index in [first, second] {
         cluster.run(&["server", "drain", &cluster.name(index)]).ok();
         cluster.run(&["server", "drain", &cluster.name(index)]).ok();
@@ -229,7 +231,8 @@ fn drained_server_serves_only_as_last_resort() {
 fn removal_that_loses_quorum_requires_confirmation_phrase() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.wait_for_leader();
-    let (down, up) = ((leader + 1) % 3, cluster.name((leader + 2) % 3));
+    let down = (leader + 1) % 3;
+    let up = cluster.name((leader + 2) % 3);
     cluster.kill(down);
     // Wait until the leader has noticed the failure. Before that, it would allow the removal.
     let missed = format!("{} is unreachable", cluster.name(down));

@@ -18,7 +18,8 @@ fn unique() -> Message {
 async fn bulk_action_continues_after_a_restart_and_spares_later_jobs() {
     let mut cluster = single_server(&[]);
     let client = registered(&cluster, &[]).await;
-    let (jobs, producer) = (client.queue("jobs"), client.open_anonymous_producer().await.unwrap());
+    let jobs = client.queue("jobs");
+    let producer = client.open_anonymous_producer().await.unwrap();
     jobs.create(QueueOptions::new()).await.unwrap();
     let batch = (0..=600).map(|n| Message::new(n.to_string()).task(if n == 7 { "good" } else { "bad" }));
     producer.send_batch_to(Recipients::Queue(name("jobs")), batch).await.unwrap().await.unwrap();
@@ -40,10 +41,12 @@ async fn bulk_action_continues_after_a_restart_and_spares_later_jobs() {
 async fn each_message_of_a_batch_has_its_own_relations() {
     let cluster = single_server(&[]);
     let client = registered(&cluster, &[]).await;
-    let (jobs, producer) = (client.queue("jobs"), client.open_anonymous_producer().await.unwrap());
+    let jobs = client.queue("jobs");
+    let producer = client.open_anonymous_producer().await.unwrap();
     jobs.create(QueueOptions::new()).await.unwrap();
     let sent = jobs.send(Message::new("join").wait(Wait { expects: 2, ..Wait::default() })).await.unwrap();
-    let (join, to) = (jobs.job(sent.id).to_ref().unwrap(), Recipients::Queue(name("jobs")));
+    let join = jobs.job(sent.id).to_ref().unwrap();
+    let to = Recipients::Queue(name("jobs"));
     let member = |payload: &'static str| Message::new(payload).awaited_by(join.clone());
 
     let invalid = producer.send_batch_to(to.clone(), [member("never"), unique().awaited_by(join.clone())]).await;
@@ -77,7 +80,8 @@ async fn each_message_of_a_batch_has_its_own_relations() {
 async fn send_that_the_cluster_is_too_old_for_does_not_hold_up_its_producer() {
     let cluster = single_server(&["--max-feature-level", "2"]);
     let client = registered(&cluster, &[]).await;
-    let (jobs, producer) = (client.queue("jobs"), client.open_anonymous_producer().await.unwrap());
+    let jobs = client.queue("jobs");
+    let producer = client.open_anonymous_producer().await.unwrap();
     jobs.create(QueueOptions::new()).await.unwrap();
     assert!(producer.send_to_queue("jobs", unique()).await.unwrap_err().needs_upgrade());
     let batch = producer.send_batch_to(Recipients::Queue(name("jobs")), ["never".into(), unique()]).await;

@@ -36,7 +36,8 @@ async fn publish_acks_have_ids_and_tell_duplicates() {
     let client = registered(&cluster, &[]).await;
     let jobs = created(&client, "jobs", |options| options).await;
     let once = || Message::new("x").idempotency_key("once").delay(HOUR);
-    let (first, second) = (jobs.send(once()).await.unwrap(), jobs.send(once()).await.unwrap());
+    let first = jobs.send(once()).await.unwrap();
+    let second = jobs.send(once()).await.unwrap();
     assert_eq!((first.duplicate, second.duplicate, second.id), (false, true, first.id));
     let delayed = jobs.job(first.id);
     assert_eq!(delayed.wait_for(MILLISECOND).await.unwrap().state, JobState::Delayed);
@@ -45,7 +46,8 @@ async fn publish_acks_have_ids_and_tell_duplicates() {
     let batch = ["a", "a", "a", "b"].map(|group| Message::new("y").group(group));
     let acks = producer.send_batch_to(Recipients::Queue(name("jobs")), batch).await.unwrap().await.unwrap();
     let mut consumer = jobs.consume(1).await.unwrap();
-    let (mut ids, mut groups) = (BTreeSet::new(), Vec::new());
+    let mut ids = BTreeSet::new();
+    let mut groups = Vec::new();
     for _ in 0..4 {
         let job = next_job(&mut consumer).await;
         ids.insert(job.id());
@@ -153,11 +155,13 @@ async fn cancelled_job_interrupts_its_handler_and_blocks_its_key_until_that_ends
 #[tokio::test(flavor = "multi_thread")]
 async fn supervisor_ends_the_leases_that_a_worker_has_handed_over() {
     let cluster = single_server(&[]);
-    let (client, supervisor) = (registered(&cluster, &[]).await, registered(&cluster, &[]).await);
+    let client = registered(&cluster, &[]).await;
+    let supervisor = registered(&cluster, &[]).await;
     let jobs = created(&client, "jobs", |options| options).await;
     try_join_all([jobs.send("hung"), jobs.send("neighbour")]).await.unwrap();
     let worker = client.worker(["jobs"], WorkerOptions::new(2)).await.unwrap();
-    let (hung, neighbour) = (next_work(&worker).await, next_work(&worker).await);
+    let hung = next_work(&worker).await;
+    let neighbour = next_work(&worker).await;
     hung.1.time_out(hung.0.limited_retry(1, None, "too slow"));
     let leases = worker.hand_over(MILLISECOND).await;
     assert_eq!(neighbour.0.interruption(), Some(Interruption::Shutdown));
@@ -176,7 +180,8 @@ async fn supervisor_ends_the_leases_that_a_worker_has_handed_over() {
 async fn busy_or_stopping_worker_leaves_jobs_to_others() {
     let cluster = single_server(&[]);
     let client = registered(&cluster, &[]).await;
-    let (long, urgent) = (created(&client, "long", |it| it).await, created(&client, "urgent", |it| it).await);
+    let long = created(&client, "long", |it| it).await;
+    let urgent = created(&client, "urgent", |it| it).await;
     try_join_all([long.send("x"), urgent.send("y")]).await.unwrap();
     let worker = client.worker(["long", "urgent"], WorkerOptions::new(1)).await.unwrap();
     let (running, slot) = next_work(&worker).await;

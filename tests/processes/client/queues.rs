@@ -317,7 +317,8 @@ async fn inbox_nacks_and_results_take_effect_once_across_failovers() {
     let results = created(&client, "results", QueueOptions::new()).await;
     send_numbers(&client, name("bob").into(), MESSAGES).await;
     let mut consumer = client.consume("bob", 256).await.unwrap();
-    let (mut nacks, mut sends) = (Vec::new(), Vec::new());
+    let mut nacks = Vec::new();
+    let mut sends = Vec::new();
     // Each message fails once and succeeds then.
     for step in 1..=2 * MESSAGES {
         let message = take(&mut consumer, 1).await.remove(0);
@@ -404,7 +405,8 @@ async fn hung_consumers_show_in_the_statistics() {
     let cluster = single_server(&[]);
     let client = registered(&cluster, &["worker"]).await;
     let jobs = created(&client, "jobs", QueueOptions::new()).await;
-    let (mut inbox, mut consumer) = (client.consume("worker", 1).await.unwrap(), jobs.consume(1).await.unwrap());
+    let mut inbox = client.consume("worker", 1).await.unwrap();
+    let mut consumer = jobs.consume(1).await.unwrap();
     client.send_to(name("worker"), "job").await.unwrap();
     jobs.send("job").await.unwrap();
     let _hung = (take(&mut inbox, 1).await, next_job(&mut consumer).await);
@@ -447,7 +449,8 @@ async fn message_that_is_nacked_by_name_leaves_the_prefetch_buffer() {
     send_numbers(&client, name("bob").into(), 3).await;
     let mut consumer = client.consume("bob", 3).await.unwrap();
     take(&mut consumer, 1).await;
-    let (registration, nack) = (consumer.registration().unwrap(), Nack::DeadLetter { reason: "no".to_owned() });
+    let registration = consumer.registration().unwrap();
+    let nack = Nack::DeadLetter { reason: "no".to_owned() };
     let nack = Operation::NackInbox { client: name("bob"), registration, epoch: Epoch(1), offset: Offset(2), nack };
     client.operate(nack).await.unwrap();
     assert_eq!(take(&mut consumer, 1).await[0].offset, Offset(3));

@@ -39,7 +39,8 @@ async fn delayed_messages_survive_a_full_restart() {
     let second = second.await.unwrap();
     let first = producer.send(&name("bob"), "first").await.unwrap().await.unwrap();
     assert_eq!((first.offset, first.scheduled), (Offset(1), None));
-    let (second, third) = (second.scheduled.expect("a time"), third.scheduled.expect("a time"));
+    let second = second.scheduled.expect("a time");
+    let third = third.scheduled.expect("a time");
     assert!(second < third);
     // A delayed message goes to the topic's subscribers at its due time.
     sender.subscribe(&name("carol"), &name("news")).await.unwrap();
@@ -303,7 +304,8 @@ async fn every_protocol_schedules_for_an_instant_and_shows_timestamps() {
     let cluster = single_server(&[]);
     let client = registered(&cluster, &["alice", "bob"]).await;
     let producer = client.open_producer("alice").await.unwrap();
-    let (before, address) = (now(), cluster.address(0));
+    let before = now();
+    let address = cluster.address(0);
     let post = |body: Value| ask(&address, "POST", "/v1/messages", Some(&body.to_string()));
     let send = |at: &str, more: &[&str]| {
         cluster.run(&[&["send", "--from", "alice", "--to", "bob", "--deliver-at", at, "cli"], more].concat())

@@ -33,7 +33,8 @@ fn accepted(offsets: RangeInclusive<u64>) -> Vec<SendOutcome> {
 fn send_run(raw: &mut Raw, producer: ProducerId, sequences: RangeInclusive<u64>) -> Vec<SendOutcome> {
     let contents: Vec<_> = sequences.clone().map(|n| encode_content(&Headers::new(), text(n).as_bytes())).collect();
     let sizes = contents.iter().map(|content| content.len() as u32).collect();
-    let (sequence, confirmed) = (Sequence(*sequences.start()), Sequence(0));
+    let sequence = Sequence(*sequences.start());
+    let confirmed = Sequence(0);
     raw.command(
         &Command::plain_run(
             producer,
@@ -212,7 +213,8 @@ fn ack_that_takes_several_entries_is_answered_once_complete() {
     let producer = raw.open_producer("alice");
     // Single sends, because the work of an ack is counted in runs.
     for confirmed in (0..LAST).step_by(WINDOW as usize).map(Sequence) {
-        let (sequences, mut frames) = (confirmed.0 + 1..=confirmed.0 + WINDOW, bytes::BytesMut::new());
+        let sequences = confirmed.0 + 1..=confirmed.0 + WINDOW;
+        let mut frames = bytes::BytesMut::new();
         for sequence in sequences.clone().map(Sequence) {
             Command::Send { producer, sequence, confirmed, to: "bob" }.put(&mut frames, b"\0x");
         }

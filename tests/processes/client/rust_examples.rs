@@ -55,7 +55,8 @@ fn output_of(name: &str) -> Vec<String> {
         let output = run_briefly(&mut example(&cluster, name)).ok();
         output.lines().filter(|line| !is_harness(line)).map(str::to_owned).collect()
     };
-    let (first, second) = (run(), run());
+    let first = run();
+    let second = run();
     assert_eq!(BTreeSet::from_iter(&first), BTreeSet::from_iter(&second));
     second
 }
@@ -112,7 +113,8 @@ async fn pipeline_example_yields_each_result_once_despite_kills() {
     const PER_ROUND: u64 = 2000;
     let mut cluster = Cluster::start(3);
     let client = registered(&cluster, &[]).await;
-    let (numbers, squares) = (client.queue("numbers"), client.queue("squares"));
+    let numbers = client.queue("numbers");
+    let squares = client.queue("squares");
     numbers.create(QueueOptions::new().max_attempts(None)).await.unwrap();
     squares.create(QueueOptions::new()).await.unwrap();
     let producer = client.open_anonymous_producer().await.unwrap();
@@ -122,7 +124,8 @@ async fn pipeline_example_yields_each_result_once_despite_kills() {
         let batch = (round * PER_ROUND..(round + 1) * PER_ROUND).map(|number| number.to_string());
         let to = restante_client::Recipients::Queue(numbers.name().unwrap());
         producer.send_batch_to(to, batch).await.unwrap().await.unwrap();
-        let (before, workers) = (done().await, [start(&cluster), start(&cluster)]);
+        let before = done().await;
+        let workers = [start(&cluster), start(&cluster)];
         eventually("the workers to make progress", async || done().await > before).await;
         if round == ROUNDS / 2 {
             let leader = cluster.wait_for_leader();

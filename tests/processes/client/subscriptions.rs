@@ -22,7 +22,8 @@ async fn retained(client: &Client, limits: RetentionOptions) -> Topic {
 }
 
 async fn publish_numbers(client: &Client, numbers: Range<u64>) {
-    let (producer, to) = (client.open_anonymous_producer().await.unwrap(), Recipients::Topic(name("events")));
+    let producer = client.open_anonymous_producer().await.unwrap();
+    let to = Recipients::Topic(name("events"));
     producer.send_batch_to(to, numbers.map(|number| number.to_string())).await.unwrap().await.unwrap();
 }
 
@@ -44,7 +45,8 @@ async fn subscriptions_feed_inboxes_and_queues_and_are_listed() {
     let refused = |rejection| Err(Error::Send(SendError::Rejected(rejection)));
     assert_eq!(client.publish("orders.eu", "unheard").await.unwrap().matched(), 0);
     assert_eq!(client.publish("orders.eu", Message::new("x").mandatory()).await, refused(SendRejection::NoSubscribers));
-    let (topic, group) = (client.topic("orders.eu"), client.queue("group"));
+    let topic = client.topic("orders.eu");
+    let group = client.queue("group");
     assert_eq!(topic.info().await, Err(Error::Rejected(ErrorCode::NoSuchTopic)));
     group.create(QueueOptions::new()).await.unwrap();
     client.subscribe("bob", "orders.eu").await.unwrap();
@@ -86,8 +88,8 @@ async fn readers_start_where_they_are_told() {
     let first = next_message(&mut reader).await;
     assert_eq!((text(&first), reader.end(), reader.is_caught_up()), ("1", Offset(3), false));
     assert!(matches!(first.release().await, Err(Error::Unsupported(_))));
-    let (bookmark, third) =
-        (reader.bookmark(), next_message(&mut topic.read(Start::Offset(Offset(3))).await.unwrap()).await);
+    let bookmark = reader.bookmark();
+    let third = next_message(&mut topic.read(Start::Offset(Offset(3))).await.unwrap()).await;
     let mut latest = topic.read(Start::Latest).await.unwrap();
     // Cancelling `next` loses nothing.
     assert!(latest.is_caught_up() && latest.next().now_or_never().is_none());
@@ -218,7 +220,8 @@ async fn cursor_results_appear_once_across_failovers() {
     const END: u64 = 60;
     let mut cluster = Cluster::start(3);
     let client = registered(&cluster, &[]).await;
-    let (topic, results) = (retained(&client, RetentionOptions::new()).await, client.queue("results"));
+    let topic = retained(&client, RetentionOptions::new()).await;
+    let results = client.queue("results");
     publish_numbers(&client, 0..END).await;
     let result = |message: &Delivery| [Outgoing::to_queue("results", message.payload.clone())];
     let mut reader = topic.cursor("stage", Start::Earliest).await.unwrap();

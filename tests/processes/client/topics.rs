@@ -31,7 +31,8 @@ async fn topic_delivers_once_and_in_order_across_failover() {
     client.subscribe(&name("carol"), "orders.>").await.unwrap();
     client.subscribe(&name("dave"), "orders.*.eu").await.unwrap();
     client.subscribe(&name("erin"), "orders.*.us").await.unwrap();
-    let (alice, destination) = (client.open_producer(&name("alice")).await.unwrap(), Recipients::Topic(orders.clone()));
+    let alice = client.open_producer(&name("alice")).await.unwrap();
+    let destination = Recipients::Topic(orders.clone());
     let bobs = client.open_producer(&name("bob")).await.unwrap();
     let mut pending = Vec::new();
     for n in 0..60 {

@@ -44,15 +44,16 @@ async fn worker_process() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_join_becomes_ready_once_although_leaders_and_workers_are_killed() {
-    let (seed, mut cluster) = (seed(), Cluster::start(3));
+    let seed = seed();
+    let mut cluster = Cluster::start(3);
     let client = connect(cluster.addresses()).await;
     for name in ["parts", "joins"] {
         let options = QueueOptions::new().max_attempts(None).backoff(Duration::from_millis(10));
         client.queue(name).create(options.lease(Duration::from_secs(3))).await.unwrap();
     }
     client.queue("results").create(QueueOptions::new()).await.unwrap();
-    let (producer, to) =
-        (client.open_anonymous_producer().await.unwrap(), |it: &str| Recipients::Queue(it.parse().unwrap()));
+    let producer = client.open_anonymous_producer().await.unwrap();
+    let to = |it: &str| Recipients::Queue(it.parse().unwrap());
     let start_worker =
         |cluster: &Cluster, server| Worker::start("cluster::join_failover::worker_process", cluster, server);
     let mut workers = Vec::from_iter((0..WORKERS).map(|index| start_worker(&cluster, index)));

@@ -37,7 +37,8 @@ async fn wait_for_voters(cluster: &Cluster, voters: &[usize]) {
 
 async fn add(cluster: &mut Cluster, index: usize) {
     let operator = operator(cluster).await;
-    let (server, address) = (name(&cluster.name(index)), cluster.address(index));
+    let server = name(&cluster.name(index));
+    let address = cluster.address(index);
     operator.admin().add_server(&server, address.clone()).await.expect("add server");
     operator.admin().add_server(&server, address).await.expect("adding is idempotent");
     operator.close().await;
@@ -135,7 +136,8 @@ async fn unsafe_membership_changes_are_rejected() {
     assert_eq!(taken, Err(Error::Rejected(ErrorCode::AddressTaken { server: b })));
     assert_eq!(operator.admin().remove_server(&name("d")).await, Err(Error::Rejected(ErrorCode::NoSuchServer)));
     let leader = cluster.wait_for_leader();
-    let (down, up) = ((leader + 1) % 3, name(&cluster.name((leader + 2) % 3)));
+    let down = (leader + 1) % 3;
+    let up = name(&cluster.name((leader + 2) % 3));
     cluster.kill(down);
     let at_leader = client(&cluster.addresses(), Some(name(&cluster.name(leader)))).await;
     let is_missed = |status: &restante_proto::wire::client::Status| {

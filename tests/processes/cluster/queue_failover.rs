@@ -76,9 +76,11 @@ pub async fn wait_for_results(client: &Client, count: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_result_appears_once_although_workers_and_servers_are_killed() {
-    let (seed, mut cluster) = (seed(), Cluster::start(3));
+    let seed = seed();
+    let mut cluster = Cluster::start(3);
     let client = connect(cluster.addresses()).await;
-    let (jobs, results) = (client.queue("jobs"), client.queue("results"));
+    let jobs = client.queue("jobs");
+    let results = client.queue("results");
     jobs.create(QueueOptions::new().max_attempts(None).backoff(Duration::from_millis(10))).await.unwrap();
     results.create(QueueOptions::new()).await.unwrap();
     let producer = client.open_anonymous_producer().await.unwrap();
@@ -108,7 +110,8 @@ async fn each_result_appears_once_although_workers_and_servers_are_killed() {
     let stats = jobs.info().await.unwrap().stats;
     assert_eq!((stats.held(), stats.counters.received, stats.counters.acked), (0, JOBS, JOBS), "{stats:?}");
     assert_eq!(results.info().await.unwrap().stats.counters.received, JOBS);
-    let (mut is_seen, mut last_of_key) = (vec![false; JOBS as usize], vec![0; KEYS as usize]);
+    let mut is_seen = vec![false; JOBS as usize];
+    let mut last_of_key = vec![0; KEYS as usize];
     // One consumer that never fails receives the results in the order in which they were stored.
     let mut consumer = results.consume(4096).await.unwrap();
     for _ in 0..JOBS {

@@ -39,7 +39,9 @@ async fn check_occurrences(count: u64, kill_every: u64) {
     let (mut cluster, client) = cluster_with_queue(QueueOptions::new().lease(Duration::from_secs(3600))).await;
     let schedule = to_jobs(Timing::Cron { expression: "* * * * * *".into(), zone: "Europe/Paris".into() });
     client.schedule("tick").put(schedule.clone()).await.unwrap();
-    let (mut consumer, mut victim, mut first) = (client.queue("jobs").consume(16).await.unwrap(), None, None);
+    let mut consumer = client.queue("jobs").consume(16).await.unwrap();
+    let mut victim = None;
+    let mut first = None;
     for index in 0..count {
         let job = within("an occurrence", consumer.next()).await.unwrap().unwrap();
         let (_, at) = job.headers.iter().find(|(name, _)| name == SCHEDULE_TIME).expect("the header");
@@ -71,17 +73,20 @@ const LIMIT: RateLimit = RateLimit { count: 50, per_ms: 1000, burst: 10 };
 /// Has eight workers run `jobs` jobs. Returns when each started, counted from before the first was sent.
 async fn limited_starts(jobs: usize, kill_every: usize) -> Vec<Duration> {
     let (mut cluster, client) = cluster_with_queue(QueueOptions::new().rate_limit(LIMIT)).await;
-    let (starts, begin) = (Arc::new(Mutex::new(Vec::new())), Instant::now());
+    let starts = Arc::new(Mutex::new(Vec::new()));
+    let begin = Instant::now();
     for index in 0..8 {
         let client = self::client(&cluster.addresses(), Some(name(&cluster.name(index % 3)))).await;
-        let (worker, starts) = (client.worker(["jobs"], WorkerOptions::new(4)).await.unwrap(), starts.clone());
+        let worker = client.worker(["jobs"], WorkerOptions::new(4)).await.unwrap();
+        let starts = starts.clone();
         let record = move |_| {
             starts.lock().push(begin.elapsed());
             async { Ok::<_, String>(Verdict::Ack) }
         };
         tokio::spawn(async move { (worker.run(record).await, client) });
     }
-    let (producer, messages) = (client.open_anonymous_producer().await.unwrap(), vec![Message::new("call"); jobs]);
+    let producer = client.open_anonymous_producer().await.unwrap();
+    let messages = vec![Message::new("call"); jobs];
     producer.send_batch_to(Recipients::Queue(name("jobs")), messages).await.unwrap().await.unwrap();
     let mut victim = None;
     for started in (kill_every..=jobs).step_by(kill_every) {
@@ -107,7 +112,8 @@ async fn workers_stay_within_the_rate_limit_although_leaders_are_killed() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "measures when jobs start, so it needs an idle machine"]
 async fn no_second_has_more_starts_than_the_rate_limit_and_its_burst() {
-    let (starts, second) = (limited_starts(3000, 250).await, Duration::from_secs(1));
+    let starts = limited_starts(3000, 250).await;
+    let second = Duration::from_secs(1);
     let in_second = |(index, start): (usize, &Duration)| starts[index..].partition_point(|it| *it < *start + second);
     let most = starts.iter().enumerate().map(in_second).max().unwrap();
     println!("{} starts in {:?}, and at most {most} in one second", starts.len(), starts.last().unwrap());
@@ -118,7 +124,8 @@ async fn check_idle(schedules: usize) {
     let (cluster, client) = cluster_with_queue(QueueOptions::new()).await;
     let rare = to_jobs(Timing::Interval { every_ms: 3650 * 86_400_000 });
     let put = |index| {
-        let (handle, rare) = (client.schedule(&format!("idle-{index}")), rare.clone());
+        let handle = client.schedule(&format!("idle-{index}"));
+        let rare = rare.clone();
         async move { handle.put(rare).await }
     };
     futures::stream::iter(0..schedules).map(put).buffer_unordered(512).try_collect::<Vec<_>>().await.unwrap();
@@ -128,7 +135,8 @@ async fn check_idle(schedules: usize) {
     client.schedule("last").delete().await.unwrap();
     client.queue("empty").create(QueueOptions::new()).await.unwrap();
     let term = || metric(&cluster.address(0), "restante_term");
-    let (first_term, before) = (term(), last_index(&cluster));
+    let first_term = term();
+    let before = last_index(&cluster);
     assert_eq!(
         call(&cluster.address(0), "POST", "/queues/empty/receive?wait=2", Some(serde_json::json!({}))).status,
         200

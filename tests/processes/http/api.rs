@@ -65,7 +65,8 @@ impl Api {
     /// Posts a text payload to a target that names the destination.
     #[track_caller]
     pub(crate) fn post_text(&self, target: &str, payload: &str, status: u16) -> Value {
-        let (target, headers) = (format!("/v1{target}"), [("Content-Type", "text/plain")]);
+        let target = format!("/v1{target}");
+        let headers = [("Content-Type", "text/plain")];
         expect_status(&request(&self.0, "POST", &target, &headers, Some(payload.as_bytes())), status)
     }
 
@@ -83,7 +84,9 @@ impl Api {
 #[test]
 fn clients_can_be_managed_at_any_server() {
     let cluster = ready_cluster(3, &["alice", "bob", "carol"], &[]);
-    let (a, b, c) = (cluster.address(0), cluster.address(1), cluster.address(2));
+    let a = cluster.address(0);
+    let b = cluster.address(1);
+    let c = cluster.address(2);
     let again = expect_status(&call(&b, "POST", "/clients", Some(json!({ "name": "alice" }))), 200);
     assert_eq!(again["server"], cluster.name(0));
     let moved = json!({ "name": "alice", "server": cluster.name(2) });
@@ -110,7 +113,8 @@ fn clients_can_be_managed_at_any_server() {
 #[test]
 fn text_and_binary_payloads_round_trip() {
     let cluster = ready_cluster(3, &["alice", "bob"], &[]);
-    let (a, b) = (cluster.address(0), cluster.address(1));
+    let a = cluster.address(0);
+    let b = cluster.address(1);
     let text = json!({ "from": "alice", "to": "bob", "payload": "grüße", "headers": { "thread": "7" } });
     assert_eq!(expect_status(&call(&a, "POST", "/messages", Some(text)), 201)["offset"], 1);
     let bytes = json!({ "from": "alice", "to": "bob", "payload_base64": "/wA=", "content_type": "image/x-two" });
@@ -485,7 +489,8 @@ fn delivery_receipt_is_kept_until_collected() {
     };
     assert_eq!(receipts(&b, ""), json!([]));
     let waiting = {
-        let (address, target) = (b.clone(), format!("/v1/producers/{producer}/receipts?wait=30"));
+        let address = b.clone();
+        let target = format!("/v1/producers/{producer}/receipts?wait=30");
         std::thread::spawn(move || request(&address, "GET", &target, &[], None))
     };
     let inbox = expect_status(&call(&c, "GET", "/clients/bob/inbox", None), 200);
@@ -549,7 +554,8 @@ fn cross_site_request_cannot_collect_receipts() {
 fn servers_are_administered_over_http() {
     let cluster = ready_cluster(3, &[], &[]);
     let leader = cluster.wait_for_leader();
-    let (address, other) = (cluster.address(leader), cluster.name((leader + 1) % 3));
+    let address = cluster.address(leader);
+    let other = cluster.name((leader + 1) % 3);
     let server = |name: &str| {
         let status = expect_status(&call(&address, "GET", "/status", None), 200);
         status["servers"].as_array().expect("a list").iter().find(|server| server["name"] == name).cloned()

@@ -173,7 +173,8 @@ fn users_roles_and_tokens_are_managed_and_no_secret_is_logged() {
     let (cluster, admin) = secured_cluster(1);
     admin.expect("PUT", "/v1/queues/jobs", Value::Null, 201);
     let (token, id) = admin.create_user("ann", &["send queue:${user}"]);
-    let (ann, job) = (admin.bearer(&token), json!({ "to": { "queue": "jobs" }, "payload": "x" }));
+    let ann = admin.bearer(&token);
+    let job = json!({ "to": { "queue": "jobs" }, "payload": "x" });
     let identity = ann.get("/v1/auth/identity", 200);
     assert_eq!((&identity["user"], &identity["permissions"]), (&json!("ann"), &json!(["send queue:ann"])));
     assert_eq!(ann.expect("POST", "/v1/messages", job.clone(), 403)["permission"], "send queue:jobs");
@@ -267,7 +268,8 @@ fn revocation_ends_streams_and_long_polls_at_every_server_and_says_why() {
     let (cluster, admin) = secured_cluster(3);
     admin.expect("POST", "/v1/clients", json!({ "name": "ann" }), 201);
     let (token, id) = admin.create_user("ann", &["consume client:ann"]);
-    let (ticket, there) = (admin.bearer(&token).ticket(), cluster.address(1));
+    let ticket = admin.bearer(&token).ticket();
+    let there = cluster.address(1);
     admin.anonymous().get(&format!("/v1/clients/ann/inbox/events?ticket={token}"), 401);
     admin.bearer(&ticket).get("/v1/clients/ann/inbox", 401);
 

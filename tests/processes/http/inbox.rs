@@ -15,11 +15,13 @@ use crate::support::{TIMEOUT, wait_for};
 #[test]
 fn inbox_has_one_consumer_and_fences_the_previous_one() {
     let cluster = ready_cluster(3, &["alice", "bob"], &[]);
-    let (a, b) = (cluster.address(0), cluster.address(1));
+    let a = cluster.address(0);
+    let b = cluster.address(1);
     let attached = expect_status(&call(&a, "POST", "/clients/bob/inbox/consumer", Some(json!({ "prefetch": 2 }))), 200);
     let consumer = format!("{}:{}", attached["registration"], attached["epoch"]);
     let waiting = std::thread::spawn({
-        let (b, consumer) = (b.clone(), consumer.clone());
+        let b = b.clone();
+        let consumer = consumer.clone();
         move || call(&b, "GET", &format!("/clients/bob/inbox?wait=60&consumer={consumer}"), None)
     });
     for n in 0..3 {

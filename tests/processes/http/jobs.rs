@@ -39,7 +39,8 @@ fn publish_ack_has_the_job_id_and_marks_a_duplicate() {
         &|| api.put(&format!("/producers/{producer}/1"), part.clone(), 200),
     ];
     for send in sends {
-        let (first, again) = (send(), send());
+        let first = send();
+        let again = send();
         assert_eq!([&first["duplicate"], &again["duplicate"]], [false, true]);
         assert_eq!(first["message_id"], again["message_id"]);
         assert_eq!(api.get(&format!("/queues/jobs/jobs/{}", first["message_id"]))["state"], "delayed");
@@ -49,7 +50,8 @@ fn publish_ack_has_the_job_id_and_marks_a_duplicate() {
 #[test]
 fn job_is_followed_to_its_result_at_another_server() {
     let cluster = ready_cluster(3, &[], &[]);
-    let (api, other) = (Api(cluster.address(0)), Api(cluster.address(1)));
+    let api = Api(cluster.address(0));
+    let other = Api(cluster.address(1));
     api.put("/queues/jobs", json!({ "result_ttl_ms": HOUR_MS, "lease_ms": HOUR_MS, "backoff_ms": HOUR_MS }), 201);
     let job = send_job(&api, "");
     let traceback = "frame\n".repeat(1000);
@@ -89,7 +91,8 @@ fn job_is_followed_to_its_result_at_another_server() {
 #[test]
 fn cancelling_a_job_ends_its_lease() {
     let (_cluster, api) = with_queue(json!({ "result_ttl_ms": HOUR_MS, "lease_ms": HOUR_MS }));
-    let (running, delayed) = (send_job(&api, ""), send_job(&api, "delay_ms=3600000"));
+    let running = send_job(&api, "");
+    let delayed = send_job(&api, "delay_ms=3600000");
     let leased = receive(&api);
     for job in [&running, &delayed, &running] {
         api.bodiless("POST", &format!("{job}/cancel"), 204);
@@ -116,7 +119,8 @@ fn result_without_room_gets_backpressure_and_keeps_its_lease() {
     let (_cluster, api) = with_queue(json!({ "result_ttl_ms": HOUR_MS, "lease_ms": HOUR_MS }));
     let quota = api.get("/quotas")["storage_bytes"].take();
     let job = send_job(&api, "");
-    let (leased, result) = (receive(&api), "x".repeat(200 << 10));
+    let leased = receive(&api);
+    let result = "x".repeat(200 << 10);
     api.patch("/quotas", json!({ "storage_bytes": 100 << 10 }), 200);
     let refused = call(&api.0, "POST", &lease(&leased, "ack"), Some(json!({ "result": result })));
     assert_eq!(
@@ -207,7 +211,8 @@ fn polling_worker_is_visible_at_every_server_and_writes_nothing() {
 
     send_job(&api, "");
     second.post("/queues/jobs/receive", worker, 200);
-    let (listed, stats) = (third.get("/queues/jobs/consumers"), third.get("/queues/jobs")["stats"].take());
+    let listed = third.get("/queues/jobs/consumers");
+    let stats = third.get("/queues/jobs")["stats"].take();
     assert_eq!(
         (field(&listed["consumers"], "label"), field(&listed["pollers"], "in_flight")),
         (json!([label]), json!([1]))
@@ -238,7 +243,8 @@ fn schedule_is_put_listed_paused_run_and_deleted() {
 
     let run =
         || expect_status(&request(&api.0, "POST", "/v1/schedules/leap/run", &[("Idempotency-Key", "k")], None), 201);
-    let (sent, job) = (run(), receive(&api));
+    let sent = run();
+    let job = receive(&api);
     assert_eq!((&job["message_id"], &job["payload_json"], &run()), (&sent["message_id"], &json!([1]), &sent));
     let status = api.bodiless("POST", "/schedules/leap/resume", 200)["status"].take();
     assert_eq!((&status["sent"], &status["last_message_id"]), (&json!(1), &sent["message_id"]));

@@ -87,7 +87,8 @@ fn received_message_can_be_forwarded_as_it_is() {
 fn retry_may_quote_its_key_and_have_another_span() {
     let (_cluster, api) = start(&[]);
     let sequenced = format!("{}/1", open_producer(&api));
-    let (message, batch) = (r#"{"to": "bob", "payload": "x"}"#, r#"{"messages": [{"to": "bob", "payload": "x"}]}"#);
+    let message = r#"{"to": "bob", "payload": "x"}"#;
+    let batch = r#"{"messages": [{"to": "bob", "payload": "x"}]}"#;
     for (method, target, body) in
         [("POST", "/messages", message), ("POST", "/messages/batch", batch), ("PUT", &sequenced, message)]
     {

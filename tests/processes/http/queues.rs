@@ -161,7 +161,8 @@ fn redrive_moves_more_messages_than_one_step() {
 fn ack_and_send_is_atomic_and_takes_effect_once_across_a_failover() {
     let mut cluster = ready_cluster(3, &["alice", "bob"], &[]);
     let leader = cluster.wait_for_leader();
-    let (first, second) = (Api(cluster.address(leader)), Api(cluster.address((leader + 1) % 3)));
+    let first = Api(cluster.address(leader));
+    let second = Api(cluster.address((leader + 1) % 3));
     first.put("/queues/jobs", json!({ "lease_ms": 3_600_000 }), 201);
     let job = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| receive(&second));

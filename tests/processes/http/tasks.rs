@@ -131,8 +131,8 @@ fn client_of_the_previous_release_sees_a_waiting_job_as_delayed() {
     let (_cluster, api) = with_queue(json!({}));
     let id = Id(send(&api, json!({ "wait": { "expects": 1 } }), 201)["message_id"].as_u64().expect("an id"));
     for (release, expected) in [(Release::V0_2, JobState::Delayed), (Release::V0_3, JobState::Waiting)] {
-        let (mut raw, versions) =
-            (Raw::silent(&api.0), VersionRange { max: release.client_version(), ..CLIENT_VERSIONS });
+        let mut raw = Raw::silent(&api.0);
+        let versions = VersionRange { max: release.client_version(), ..CLIENT_VERSIONS };
         raw.write(&CLIENT_MAGIC);
         raw.request(&Request::Hello {
             versions,

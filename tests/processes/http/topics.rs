@@ -61,7 +61,8 @@ fn publish_reports_matches_and_follows_each_subscriptions_policy() {
 #[test]
 fn retained_topic_is_read_from_any_start() {
     let cluster = ready_cluster(3, &[], &[]);
-    let (api, other) = (Api(cluster.address(0)), Api(cluster.address(1)));
+    let api = Api(cluster.address(0));
+    let other = Api(cluster.address(1));
     assert_eq!(api.bodiless("GET", "/topics/news/messages", 404)["code"], "not_retained");
     api.bodiless("PUT", "/topics/news/retention", 200);
     for (offset, payload) in (1..).zip(["one", "two", "three"]) {

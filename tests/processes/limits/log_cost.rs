@@ -41,7 +41,8 @@ async fn reads_write_nothing_on_any_server() {
     let opened = expect_status(&call(&cluster.address(0), "POST", "/producers", Some(json!({ "client": "bob" }))), 201);
     let producer = Id(opened["producer"].as_u64().expect("a producer id"));
     let term = || metric(&cluster.address(0), "restante_term");
-    let (first_term, before) = (term(), last_index(&cluster));
+    let first_term = term();
+    let before = last_index(&cluster);
     for (index, address) in cluster.addresses().iter().enumerate() {
         let receipts = format!("/producers/{}/receipts?wait=0", producer.0);
         let inbox = ["", "?wait=0.05", "/settings", "/retained"].map(|rest| format!("/clients/bob/inbox{rest}"));
@@ -73,7 +74,8 @@ async fn reads_write_nothing_on_any_server() {
 fn pipelined_read_sees_the_commands_before_it() {
     let cluster = ready_cluster(3, &[], &[]);
     for (index, address) in cluster.addresses().iter().enumerate() {
-        let (client, mut frames) = (name(&format!("client{index}")), BytesMut::new());
+        let client = name(&format!("client{index}"));
+        let mut frames = BytesMut::new();
         let inbox = |request_id| Request::Query { request_id, query: Query::Inbox(client.clone()), wait_ms: 0 };
         frame::put(&mut frames, REQUEST_KIND, &inbox(1), &[]);
         samples::register(10 + index as u128, &client, &cluster.name(index)).put(&mut frames, &[]);

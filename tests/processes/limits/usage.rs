@@ -140,7 +140,8 @@ fn storage_quota_bounds_the_catalog_and_a_full_namespace_is_deleted_at_once() {
     let (cluster, admin) = secured_cluster(1);
     let root = User::root(&cluster, admin);
     root.cli("namespace create acme --max-bytes 32KiB").ok();
-    let (tenant, padding) = (root.add("acme", "tenant", &["admin"]), "x".repeat(200));
+    let tenant = root.add("acme", "tenant", &["admin"]);
+    let padding = "x".repeat(200);
     tenant.cli("topic retain events").ok();
     assert_eq!(tenant.fill("/v1/topics", |n| json!({ "name": format!("{n}{padding}") }))["code"], "quota_exceeded");
     tenant.http.expect("POST", "/v1/topics/events/cursors/reader/open", json!({}), 429);
@@ -202,9 +203,11 @@ fn greedy_user_stops_at_its_share_and_other_tenants_do_not_see_it() {
 #[test]
 fn mqtt_session_belongs_to_its_user_and_ends_with_it() {
     let (cluster, admin) = secured_cluster(1);
-    let (root, address) = (User::root(&cluster, admin), cluster.address(0));
+    let root = User::root(&cluster, admin);
+    let address = cluster.address(0);
     let add = |name, topics| root.add("default", name, &["manage client:js_*", "consume client:js_*", topics]);
-    let (payroll, kiosk) = (add("payroll", "subscribe topic:hr.>"), add("kiosk", "subscribe topic:public.>"));
+    let payroll = add("payroll", "subscribe topic:hr.>");
+    let kiosk = add("kiosk", "subscribe topic:public.>");
     let mut client = Client::connect(&address, &payroll.session("js_1"), false);
     client.subscribe("hr/+", QoS::Level1);
     client.disconnect();

@@ -39,7 +39,8 @@ fn forward_to(target: String) -> String {
         for client in listener.incoming().flatten() {
             let Ok(server) = TcpStream::connect(&target) else { continue };
             for (from, to) in [(&client, &server), (&server, &client)] {
-                let (mut from, mut to) = (from.try_clone().expect("a handle"), to.try_clone().expect("a handle"));
+                let mut from = from.try_clone().expect("a handle");
+                let mut to = to.try_clone().expect("a handle");
                 std::thread::spawn(move || {
                     drop(std::io::copy(&mut from, &mut to));
                     drop(to.shutdown(std::net::Shutdown::Both));
@@ -84,7 +85,8 @@ fn one_address_shows_and_drains_every_server() {
 fn death_and_return_of_a_leader_are_shown_and_logged() {
     let mut cluster = Cluster::start(3);
     let dead = cluster.wait_for_leader();
-    let (name, witness) = (cluster.name(dead), cluster.address((dead + 1) % 3));
+    let name = cluster.name(dead);
+    let witness = cluster.address((dead + 1) % 3);
     // A server that has only just started does not report the election that it finds.
     for index in (0..3).filter(|index| *index != dead) {
         let has_seen_leader =
@@ -125,7 +127,8 @@ fn death_and_return_of_a_leader_are_shown_and_logged() {
 fn server_without_a_quorum_still_explains_the_cluster() {
     let mut cluster = Cluster::start(3);
     let left = cluster.wait_for_leader();
-    let (dead, hung) = ((left + 1) % 3, (left + 2) % 3);
+    let dead = (left + 1) % 3;
+    let hung = (left + 2) % 3;
     cluster.kill(dead);
     signal(cluster.pid(hung), "STOP");
     let has_no_quorum = |view: &Value| with_code(view, "problems", "no_quorum").count() == 1;

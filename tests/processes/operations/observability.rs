@@ -107,7 +107,8 @@ fn metrics_documentation_matches_endpoint() {
 fn traffic_is_counted_on_the_server_that_handles_it() {
     let cluster = ready_cluster(3, &[]);
     let leader = cluster.wait_for_leader();
-    let (here, there) = (cluster.address(leader), cluster.address((leader + 1) % 3));
+    let here = cluster.address(leader);
+    let there = cluster.address((leader + 1) % 3);
     register(&here, "alice");
     register(&here, "bob");
     let before = samples(&metrics_page(&there));

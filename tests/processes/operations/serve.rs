@@ -48,7 +48,8 @@ fn addresses<const N: usize>() -> [String; N] {
 #[test]
 fn single_server_restarts_without_flags_moves_and_grows() {
     let directory = tempfile::tempdir().unwrap();
-    let (a, b) = (directory.path().join("a"), directory.path().join("b"));
+    let a = directory.path().join("a");
+    let b = directory.path().join("b");
     let [first, moved, second] = addresses();
     let server = start_server(&a, &format!("--listen {first}"));
     server.wait_for_log(&format!("a/restante-server-data, and the web console is at http://{first}/"));
@@ -123,7 +124,8 @@ fn boolean_variables_accept_the_usual_words() {
 #[test]
 fn sighup_reloads_settings_keys_and_the_audit_log() {
     let directory = tempfile::tempdir().unwrap();
-    let (here, [address]) = (directory.path(), addresses());
+    let here = directory.path();
+    let [address] = addresses();
     let configure = |more: &str| {
         let jwt = "jwt-secret-file = 'secret'\njwt-issuer = 'issuer'\njwt-audience = 'restante'";
         let text = format!("listen = '{address}'\nauth = true\naudit-log = 'audit.jsonl'\n{jwt}\n{more}");
@@ -138,7 +140,8 @@ fn sighup_reloads_settings_keys_and_the_audit_log() {
         });
         run(command(here, &format!("auth whoami --servers {address}")).env("RESTANTE_TOKEN", token))
     };
-    let (old, new) = ("old".repeat(16), "new".repeat(16));
+    let old = "old".repeat(16);
+    let new = "new".repeat(16);
     configure("");
     fs::write(here.join("secret"), &old).unwrap();
     let server = start_server(here, "--config restante.toml");
@@ -162,7 +165,8 @@ fn sighup_reloads_settings_keys_and_the_audit_log() {
     let audit = fs::read_to_string(here.join("audit.jsonl")).unwrap();
     assert!(audit.lines().any(|line| serde_json::from_str::<Value>(line).unwrap()["user"] == "new"), "{audit}");
     let send = |bytes: &[u8]| {
-        let (mut stream, mut answer) = (TcpStream::connect(&address).unwrap(), Vec::new());
+        let mut stream = TcpStream::connect(&address).unwrap();
+        let mut answer = Vec::new();
         stream.write_all(bytes).unwrap();
         drop(stream.read_to_end(&mut answer));
         String::from_utf8_lossy(&answer).into_owned()
@@ -176,14 +180,16 @@ fn sighup_reloads_settings_keys_and_the_audit_log() {
 #[test]
 fn sighup_replaces_the_metrics_token() {
     let directory = tempfile::tempdir().unwrap();
-    let (here, [address]) = (directory.path(), addresses());
+    let here = directory.path();
+    let [address] = addresses();
     let hash = |token: &str| restante_broker::hash_token(&Secret::new(token));
     let configure = |token: &str| {
         let hashes = format!("admin-token-hash = '{}'\nmetrics-token-hash = '{}'", hash("admin"), hash(token));
         fs::write(here.join("restante.toml"), format!("listen = '{address}'\nauth = true\n{hashes}")).unwrap();
     };
     let can_scrape = |token: &str| {
-        let (mut stream, mut status) = (TcpStream::connect(&address).unwrap(), [0; 12]);
+        let mut stream = TcpStream::connect(&address).unwrap();
+        let mut status = [0; 12];
         let request = format!("GET /metrics HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\n\r\n");
         stream.write_all(request.as_bytes()).unwrap();
         stream.read_exact(&mut status).unwrap();
@@ -202,7 +208,8 @@ fn sighup_replaces_the_metrics_token() {
 #[test]
 fn health_detects_tls_and_needs_no_credentials() {
     let directory = tempfile::tempdir().unwrap();
-    let (here, [address]) = (directory.path(), addresses());
+    let here = directory.path();
+    let [address] = addresses();
     run_in(here, &format!("init --servers a={address} --dir secure")).ok();
     let config = "--config secure/servers/a/restante.toml";
     let _server = start_server(here, config);

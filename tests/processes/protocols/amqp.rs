@@ -101,7 +101,8 @@ fn connections_outlast_the_leader_and_lose_nothing_when_they_end() {
     let leader = cluster.wait_for_leader();
     let addresses = [1, 2].map(|step| cluster.address((leader + step) % 3));
     let connect = |index: usize, heartbeat| wait_for("a connection", || Client::connect(&addresses[index], heartbeat));
-    let (mut producer, mut worker) = (connect(0, 0), connect(1, 0));
+    let mut producer = connect(0, 0);
+    let mut worker = connect(1, 0);
     let declare = queue::Declare { queue: "jobs".into(), ..Default::default() };
     producer.call(1, AMQPClass::Queue(queue::AMQPMethod::Declare(declare)));
     producer.call(1, AMQPClass::Confirm(confirm::AMQPMethod::Select(confirm::Select::default())));

@@ -23,7 +23,8 @@ const READERS: [&str; 6] = ["consume", "peek", "http", "sse", "websocket", "lega
 
 /// Reads the payload of the first message that the inbox of `name` hands out.
 fn first_payload(cluster: &Cluster, reader: &str, name: &str) -> Value {
-    let (address, inbox) = (cluster.address(0), format!("/clients/{name}/inbox"));
+    let address = cluster.address(0);
+    let inbox = format!("/clients/{name}/inbox");
     let found = match reader {
         "consume" => cluster.run(&["consume", name, "--count", "1", "--json"]).json(),
         "peek" => cluster.run(&["peek", name, "--count", "1", "--json"]).json(),
@@ -142,7 +143,8 @@ fn consumer_is_online_while_it_holds_a_stream() {
 fn websocket_consumer_goes_offline_when_its_server_dies() {
     let mut cluster = ready_cluster(3, &["browser"], &[]);
     let leader = cluster.wait_for_leader();
-    let (address, doomed) = (cluster.address(leader), (leader + 1) % 3);
+    let address = cluster.address(leader);
+    let doomed = (leader + 1) % 3;
     let _socket = socket(&cluster.address(doomed), "/clients/browser/inbox/socket?attach=true");
     let client = get(&address, "/clients/browser");
     assert_eq!((&client["online"], &client["server"]), (&json!(true), &json!(cluster.name(doomed))));
@@ -230,7 +232,8 @@ fn send_options_work_or_are_rejected_on_every_http_route() {
     expect_status(&call(&address, "POST", "/topics", Some(json!({ "name": "news" }))), 201);
     let single = json!({ "from": "alice", "to": "bob", "payload": "x" }).to_string();
     let batch = json!({ "from": "alice", "messages": [{ "to": "bob", "payload": "x" }] }).to_string();
-    let (key, no_key) = (&[("Idempotency-Key", "k")][..], &[][..]);
+    let key = &[("Idempotency-Key", "k")][..];
+    let no_key = &[][..];
     for (target, headers, body, status) in [
         ("/v1/messages?receipt=delivered", key, &single, 409),
         ("/v1/messages/batch?receipt=delivered", no_key, &batch, 400),

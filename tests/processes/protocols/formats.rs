@@ -42,7 +42,8 @@ fn wide_names_work_over_http_and_in_the_cli() {
     let page = expect("GET", &format!("/clients?after={}", percent_encoded(names[0])), None, 200);
     assert_eq!(page["clients"][0]["name"], *longest, "{page}");
 
-    let (topic, filter) = (".example%2Ecom/ü.", ".*.>");
+    let topic = ".example%2Ecom/ü.";
+    let filter = ".*.>";
     expect("POST", "/topics", Some(json!({ "name": topic })), 201);
     expect("PUT", &format!("/topics/{}/subscribers/%2E", percent_encoded(topic)), None, 204);
     expect("PUT", &format!("/clients/%2E%2E/subscriptions/{}", percent_encoded(filter)), None, 204);
@@ -79,7 +80,8 @@ impl Peer {
     fn greet(cluster: &Cluster, versions: VersionRange, shard: u16) -> (Self, HelloReply) {
         let status = cluster.status().unwrap();
         let id = ClusterId(u128::from_str_radix(status["cluster"].as_str().unwrap(), 16).unwrap());
-        let (name, purpose) = (name(&cluster.name(0)), Purpose::Forward);
+        let name = name(&cluster.name(0));
+        let purpose = Purpose::Forward;
         let hello = Hello { versions, shard, purpose, cluster: Some(id), name, from: Some(1), to: Some(1) };
         let mut peer = Self(TcpStream::connect(cluster.address(0)).unwrap(), BytesMut::new());
         peer.0.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -144,7 +146,8 @@ fn server_refuses_to_run_below_the_feature_level() {
     let status = cluster.status().unwrap();
     assert_eq!(status["servers"][0]["supported_feature_level"], json!(FeatureLevel::SUPPORTED.0));
     // Write what a newer build on this disk would have written.
-    let (level, mut frames) = (FeatureLevel(FeatureLevel::SUPPORTED.0 + 1), BytesMut::new());
+    let level = FeatureLevel(FeatureLevel::SUPPORTED.0 + 1);
+    let mut frames = BytesMut::new();
     Command::DeclareFeatureLevel { supported: level }.put(&mut frames, &[]);
     Command::RaiseFeatureLevel { level }.put(&mut frames, &[]);
     let _peer = Peer::forward(&cluster, Scope::DEFAULT, &frames);

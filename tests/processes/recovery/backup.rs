@@ -126,9 +126,12 @@ async fn backup_under_traffic_restores_all_earlier_messages() {
     accepted.insert(("dave".to_owned(), offset.0), content);
 
     // Keep traffic running during the backup.
-    let (running, sent) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicU64::new(0)));
+    let running = Arc::new(AtomicBool::new(true));
+    let sent = Arc::new(AtomicU64::new(0));
     let traffic = {
-        let (running, sent, addresses) = (running.clone(), sent.clone(), old.addresses());
+        let running = running.clone();
+        let sent = sent.clone();
+        let addresses = old.addresses();
         tokio::spawn(async move {
             let client = client(&addresses, None).await;
             let producer = client.open_producer(&name("carol")).await.expect("open producer");
@@ -229,7 +232,9 @@ fn backup_and_restore_never_overwrite_and_detect_damage_first() {
     cluster.run(&["register", "alice"]).ok();
     cluster.run(&["send", "--from", "alice", "--to", "alice", "hello"]).ok();
     let at = |name: &str| cluster.directory().join(name).display().to_string();
-    let (file, bad, data) = (at("one"), at("bad"), at("data"));
+    let file = at("one");
+    let bad = at("bad");
+    let data = at("data");
     cluster.run(&["backup", &file]).ok();
     let good = std::fs::read(&file).expect("the backup");
     cluster.run(&["backup", &file]).fails(2, "will not be overwritten");

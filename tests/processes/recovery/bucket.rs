@@ -36,8 +36,8 @@ struct Bucket {
 
 impl Bucket {
     fn start() -> Arc<Self> {
-        let (listener, home) =
-            (TcpListener::bind("127.0.0.1:0").expect("bind"), tempfile::tempdir().expect("a directory"));
+        let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
+        let home = tempfile::tempdir().expect("a directory");
         fs::create_dir(home.path().join(".aws")).expect("create");
         let profiles = "[default]\naws_access_key_id = key\naws_secret_access_key = secret\n";
         fs::write(home.path().join(".aws/credentials"), profiles).expect("write");
@@ -62,14 +62,17 @@ impl Bucket {
     }
 
     fn serve(&self, mut socket: TcpStream) -> io::Result<()> {
-        let (mut reader, mut head) = (BufReader::new(socket.try_clone()?), String::new());
+        let mut reader = BufReader::new(socket.try_clone()?);
+        let mut head = String::new();
         while reader.read_line(&mut head)? > 2 {}
         let head = head.to_lowercase().replace("%2f", "/");
         let after = |start: &str| head.split_once(start).and_then(|(_, rest)| rest.split([' ', '&', '\r']).next());
         let number = |start| after(start).and_then(|text| text.trim_end_matches('-').parse::<usize>().ok());
         let mut body = vec![0; number("content-length: ").unwrap_or(0)];
         reader.read_exact(&mut body)?;
-        let (treatment, key, mut range) = (self.rule.lock()(&head), after(" /bucket/").unwrap_or(""), String::new());
+        let treatment = self.rule.lock()(&head);
+        let key = after(" /bucket/").unwrap_or("");
+        let mut range = String::new();
         if let Treatment::Delay(delay) = treatment {
             socket.set_read_timeout(Some(delay))?;
             // A read ends sooner only if the client gives up.
@@ -175,7 +178,8 @@ fn transfers_that_outlast_the_timeout_complete() {
 
 #[test]
 fn restore_outlasts_a_brief_error() {
-    let (bucket, mut errors) = (Bucket::start(), 0..8);
+    let bucket = Bucket::start();
+    let mut errors = 0..8;
     bucket.back_up_a_job();
     bucket.set_rule(move |head| match head.contains("/log/0") && errors.next().is_some() {
         true => Treatment::Fail(503, "SlowDown"),

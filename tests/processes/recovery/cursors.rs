@@ -54,7 +54,8 @@ fn use_cluster(address: &str, count: usize) -> Held {
 /// Presents everything in `held` to a cluster that has reused its offsets.
 async fn check_rejected(cluster: &Cluster, held: &Held) {
     let Held { registration, offset, ack, producer, presence } = held;
-    let (address, inbox) = (&cluster.address(0), "/clients/bob/inbox");
+    let address = &cluster.address(0);
+    let inbox = "/clients/bob/inbox";
     let before = get(address, inbox);
     assert!(number(&before["ack"]["up_to"]) > *offset, "the offset is in use again: {before}");
     let cursor = format!("after={offset}&registration={registration}");
@@ -97,7 +98,8 @@ async fn check_rejected(cluster: &Cluster, held: &Held) {
         assert_eq!(page, Err(Error::Rejected(ErrorCode::RegistrationEnded)));
     }
     client.close().await;
-    let (offset, registration) = (offset.to_string(), registration.to_string());
+    let offset = offset.to_string();
+    let registration = registration.to_string();
     cluster.run(&["peek", "bob", "--after", &offset, "--registration", &registration]).fails(3, "has ended");
 
     assert_eq!(get(address, inbox), before, "nothing was acked, sent or attached");
@@ -120,7 +122,8 @@ async fn cursors_and_ids_from_before_a_rollback_are_rejected() {
     let mut cluster = ready_cluster(1, &["alice", "bob"], &[]);
     let address = cluster.address(0);
     let file = |name: &str| cluster.directory().join(name).display().to_string();
-    let (backup, rescued) = (file("backup"), file("rescued"));
+    let backup = file("backup");
+    let rescued = file("rescued");
     use_cluster(&address, 2);
     cluster.run(&["backup", &backup]).ok();
     let mut earlier = vec![use_cluster(&address, 2)];

@@ -31,7 +31,8 @@ impl Site {
 
     /// Prepares servers that keep no message of a topic on their disks, with `more` flags.
     fn cluster(&self, servers: usize, more: &[&str]) -> Cluster {
-        let (store, key) = (self.path("store"), self.path("key"));
+        let store = self.path("store");
+        let key = self.path("key");
         let flags = ["--object-store", &store, "--encryption-key", &key, "--local-topic-bytes", "1"];
         Cluster::prepare(servers).with_arguments(&[&flags, more].concat())
     }
@@ -44,7 +45,8 @@ impl Site {
     }
 
     fn run(&self, arguments: &[&str]) -> Ran {
-        let (store, key) = (self.path("store"), self.path("key"));
+        let store = self.path("store");
+        let key = self.path("key");
         run(support::restante().args(arguments).args(["--object-store", &store, "--encryption-key", &key]))
     }
 
@@ -103,7 +105,8 @@ async fn wait_until_tiered(client: &Client, messages: u64) {
 
 /// Reads `orders` to its end, checks each payload, and returns the offsets.
 async fn replay(client: &Client, start: Start) -> Result<Vec<u64>, Error> {
-    let (mut reader, mut offsets) = (client.topic("orders").read(start).await?, Vec::new());
+    let mut reader = client.topic("orders").read(start).await?;
+    let mut offsets = Vec::new();
     while !reader.is_caught_up() {
         let TopicEvent::Message(message) = within("a message", reader.next()).await.expect("an event")? else {
             panic!("a gap after {offsets:?}");
@@ -161,7 +164,8 @@ async fn limits_remove_single_messages_and_objects_outlive_them_for_the_backup()
     wait_for("the orphan is deleted", || (!orphan.exists()).then_some(()));
     assert_eq!(site.objects("/topics/"), needed, "the backup needs them for a week");
     cluster.kill(0);
-    let (store, key) = (site.path("store"), site.path("key"));
+    let store = site.path("store");
+    let key = site.path("key");
     cluster.set_arguments(&["--object-store", &store, "--encryption-key", &key, "--backup-retention", "1s"]);
     cluster.start_server(0);
     needed.drain(..needed.len() - 1);
@@ -174,7 +178,9 @@ async fn status_shows_the_store_and_a_backup_that_is_turned_off() {
     let site = Site::new();
     let mut cluster = site.start(1, &[]);
     site.wait_for_backup(&cluster);
-    let (store, key, shown) = (site.path("store"), site.path("key"), cluster.run(&["status"]).ok());
+    let store = site.path("store");
+    let key = site.path("key");
+    let shown = cluster.run(&["status"]).ok();
     assert!(shown.contains(&format!("object store {store}; encrypted to age1…")), "{shown}");
     cluster.wait_until("the backup is up to date", |status| status["object_store"]["backup_lag_ms"] == 0);
     cluster.kill(0);
@@ -194,7 +200,8 @@ async fn store_alone_restores_the_moment_before_a_purge() {
     wait_until_tiered(&first, 30).await;
     let mut reader = first.topic("orders").read(Start::Offset(Offset(30))).await.expect("read");
     let Some(Ok(TopicEvent::Message(last))) = reader.next().await else { panic!("no message") };
-    let (before, bookmark) = (last.timestamp, reader.bookmark());
+    let before = last.timestamp;
+    let bookmark = reader.bookmark();
     first.topic("orders").purge().await.expect("purge");
     site.wait_for_backup(&old);
     assert!((0..3).any(|index| old.log(index).contains("purge topic orders")), "the purge is not in the audit log");
@@ -227,13 +234,15 @@ async fn restored_cluster_copies_the_objects_of_its_origin() {
     let first = client(&old.addresses(), None).await;
     publish(&first, 1..=20).await;
     wait_until_tiered(&first, 20).await;
-    let (file, key) = (site.path("monday.restante"), site.path("key"));
+    let file = site.path("monday.restante");
+    let key = site.path("key");
     old.run(&["backup", &file, "--encryption-key", &key]).ok();
     old.kill_all();
     let data = old.data(0).display().to_string();
     old.run(&["backup", &site.path("rescued.restante"), "--from", &data, "--encryption-key", &key]).ok();
     old.run(&["backup", "--verify", &file]).fails(2, "it is encrypted");
-    let (mut new, inherited) = (site.cluster(1, &[]), site.objects("/topics/"));
+    let mut new = site.cluster(1, &[]);
+    let inherited = site.objects("/topics/");
     assert!(site.restore(&new, &[&file]).ok().contains("in the object store"));
     new.start_all();
     wait_for("the copies", || (site.objects("/topics/").len() == 2 * inherited.len()).then_some(()));
@@ -263,7 +272,8 @@ async fn unreadable_object_is_an_error_that_names_its_cause() {
     cluster.start_server(0);
     cluster.wait_until("the problem is reported", |status| problems(status).contains("lacks 1 object"));
     fs::write(&path, &intact).expect("write");
-    let (store, other) = (site.path("store"), site.path("other"));
+    let store = site.path("store");
+    let other = site.path("other");
     run(support::restante().args(["object-store", "create-key", &other])).ok();
     for (flags, cause) in
         [(&["--object-store", &store, "--encryption-key", &other][..], "another key"), (&[], "no --object-store")]
@@ -299,7 +309,8 @@ async fn absent_store_leaves_a_gap_that_a_restore_rejects() {
     fs::rename(site.path("away"), site.path("store")).expect("rename");
     wait_until_tiered(&client, 5).await;
     site.wait_for_backup(&cluster);
-    let (periods, new) = (site.periods(), site.cluster(1, &[]));
+    let periods = site.periods();
+    let new = site.cluster(1, &[]);
     let in_gap = periods[0]["to_index"].as_u64().expect("an index") + 1;
     site.restore(&new, &["--at-index", &in_gap.to_string()]).fails(2, "the backup has a gap from");
     site.restore(&new, &[]).ok();
@@ -307,7 +318,8 @@ async fn absent_store_leaves_a_gap_that_a_restore_rejects() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_tiered_to_a_directory_that_the_servers_do_not_share() {
-    let (site, mut cluster) = (Site::new(), Cluster::prepare(3));
+    let site = Site::new();
+    let mut cluster = Cluster::prepare(3);
     for index in 0..3 {
         cluster.set_arguments(&["--object-store", &site.path(&format!("own-{index}")), "--local-topic-bytes", "1"]);
         cluster.start_server(index);
@@ -393,7 +405,8 @@ async fn deleted_marker_is_written_again_and_an_outdated_copy_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restored_cluster_backs_up_to_an_empty_store_and_tiers_once_it_is_accepted() {
-    let (site, other) = (Site::new(), Site::new());
+    let site = Site::new();
+    let other = Site::new();
     let mut old = site.start(1, &[]);
     let first = client(&old.addresses(), None).await;
     publish(&first, 1..=1).await;
@@ -443,7 +456,8 @@ fn servers_that_stop_in_turn_report_no_gap() {
 
 #[test]
 fn full_disk_is_backed_up() {
-    let (site, mut cluster) = (Site::new(), Cluster::start(1));
+    let site = Site::new();
+    let mut cluster = Cluster::start(1);
     cluster.run(&["queue", "create", "jobs"]).ok();
     cluster.run(&["queue", "send", "jobs", "job"]).ok();
     cluster.kill(0);
@@ -460,7 +474,9 @@ async fn server_without_the_clusters_key_writes_nothing() {
     let mut cluster = site.start(1, &[]);
     site.wait_for_backup(&cluster);
     cluster.kill(0);
-    let (store, other, before) = (site.path("store"), site.path("other"), site.objects(""));
+    let store = site.path("store");
+    let other = site.path("other");
+    let before = site.objects("");
     run(support::restante().args(["object-store", "create-key", &other])).ok();
     for key in [&["--encryption-key", &other][..], &[]] {
         cluster.set_arguments(&[&["--object-store", &store, "--local-topic-bytes", "1"], key].concat());
@@ -480,12 +496,14 @@ async fn restore_skips_a_broken_snapshot_and_keeps_authentication_required() {
     let mut old = site.start(1, &[]);
     site.wait_for_backup(&old);
     old.kill(0);
-    let (store, key) = (site.path("store"), site.path("key"));
+    let store = site.path("store");
+    let key = site.path("key");
     old.set_arguments(&["--object-store", &store, "--encryption-key", &key, "--auth"]);
     old.start_server(0);
     wait_for("a snapshot of the secured cluster", || (site.objects("/manifests/").len() == 2).then_some(()));
     old.kill(0);
-    let (early, start) = (site.cluster(1, &[]), site.periods()[0]["from_index"].to_string());
+    let early = site.cluster(1, &[]);
+    let start = site.periods()[0]["from_index"].to_string();
     assert!(site.restore(&early, &["--at-index", &start]).ok().contains("--auth"));
     fs::write(&site.objects("/manifests/")[0], "damaged").expect("write");
     assert!(site.restore(&site.cluster(1, &[]), &[]).stderr.contains("skipping a snapshot"));

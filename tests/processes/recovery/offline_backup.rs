@@ -121,7 +121,8 @@ async fn backup_from_one_survivor_restores_all_acked_messages() {
     assert_eq!(saved["from"][0]["last_index"], saved["applied_index"], "{saved}");
 
     let mut new = Cluster::prepare(3);
-    let (file, data) = (file.display().to_string(), new.directory().display().to_string());
+    let file = file.display().to_string();
+    let data = new.directory().display().to_string();
     new.run(&["restore", &file, "--for", "a,b,c", "--data", &data]).ok();
     new.start_all();
     new.wait_for_leader();
@@ -146,7 +147,8 @@ async fn most_advanced_survivor_is_used() {
     send(&operator, 10..30, &mut accepted).await;
     cluster.kill_all();
     fs::remove_dir_all(cluster.data(0)).expect("remove data directory");
-    let (ahead, behind) = (cluster.data(1), cluster.data(2));
+    let ahead = cluster.data(1);
+    let behind = cluster.data(2);
     let file = |name: &str| cluster.directory().join(name);
 
     let saved = rescue(&cluster, &file("both"), &[&behind, &ahead], &[]).json();
@@ -162,7 +164,8 @@ async fn most_advanced_survivor_is_used() {
 #[test]
 fn offline_backup_rejects_bad_directories_and_salvages_damaged_ones() {
     let mut cluster = single_server(&[]);
-    let (top, data) = (cluster.directory().to_owned(), cluster.data(0));
+    let top = cluster.directory().to_owned();
+    let data = cluster.data(0);
     let at = |name: &str| top.join(name);
     let send = |message: &str| cluster.run(&["send", "--from", "alice", "--to", "alice", message]).ok();
     cluster.run(&["register", "alice"]).ok();

@@ -60,9 +60,11 @@ impl User {
     }
 
     fn send_hello(&self) -> Raw {
-        let (mut raw, credentials) = (Raw::silent(&self.address), self.credentials.clone());
+        let mut raw = Raw::silent(&self.address);
+        let credentials = self.credentials.clone();
         raw.write(&CLIENT_MAGIC);
-        let (agent, namespace) = ("test".to_owned(), self.namespace.clone());
+        let agent = "test".to_owned();
+        let namespace = self.namespace.clone();
         raw.request(&Request::Hello { versions: CLIENT_VERSIONS, cluster: None, agent, credentials, namespace });
         raw
     }
@@ -137,7 +139,9 @@ impl User {
     fn create_token(&self, user: &str, expires_at: Option<Timestamp>) -> Secret {
         let secret = Secret::token(rand::random());
         let reply = self.ask(|raw, request_id| {
-            let (user, token, description) = (name(user), secret.clone(), String::new());
+            let user = name(user);
+            let token = secret.clone();
+            let description = String::new();
             raw.request(&Request::CreateToken { request_id, user, token, description, expires_at });
         });
         assert!(
@@ -233,7 +237,8 @@ fn password_logins_end_when_the_password_changes_or_the_user_is_disabled() {
 fn guessing_is_throttled_without_locking_out_tokens_or_other_users() {
     let mut cluster = prepare(1, &[]);
     let admin = start(&mut cluster);
-    let (_, bob) = (admin.create_user("alice"), admin.create_user("bob"));
+    admin.create_user("alice");
+    let bob = admin.create_user("bob");
     let token = admin.create_token("alice", None);
     for user in ["alice", "nobody"] {
         let is_throttled = |guess: &u32| match admin.with_password(user, &guess.to_string()).failure() {
@@ -330,7 +335,8 @@ fn hash_in_the_data_directory_restores_access_and_a_revoked_token_stays_revoked(
     second.identity();
     assert_eq!(admin.failure(), AuthFailure::UnknownToken);
 
-    let (token, file) = (Secret::token([2; 32]), cluster.data(0).join(ADMIN_TOKEN_FILE));
+    let token = Secret::token([2; 32]);
+    let file = cluster.data(0).join(ADMIN_TOKEN_FILE);
     std::fs::write(&file, format!("{}\n", hash_token(&token))).expect("a file");
     wait_for("the token to be installed", || (!file.exists()).then_some(()));
     assert_eq!(admin.with_token(&token).identity().roles, [name("admin")]);
@@ -341,7 +347,8 @@ fn users_tokens_and_revocations_survive_backup_and_restore() {
     let mut cluster = prepare(1, &[]);
     let admin = start(&mut cluster);
     let alice = admin.create_user("alice");
-    let (kept, revoked) = (alice.create_token("alice", None), alice.create_token("alice", None));
+    let kept = alice.create_token("alice", None);
+    let revoked = alice.create_token("alice", None);
     admin.change(AccessChange::RevokeToken { token: hash_token(&revoked).id() });
     let file = cluster.directory().join("backup").display().to_string();
     run(cluster.restante(&["backup", &file]).env("RESTANTE_TOKEN", admin_token().expose())).ok();
@@ -400,14 +407,17 @@ fn assert_no_secret(bytes: &[u8], secrets: &[&str]) {
 
 #[test]
 fn audit_log_records_logins_denials_and_administration_and_no_log_has_a_secret() {
-    let (provider, key) = (Provider::start(), SigningKey::new(1));
+    let provider = Provider::start();
+    let key = SigningKey::new(1);
     provider.publish(&[&key]);
     let mut cluster = prepare(1, &[&jwt_arguments(&provider.url)[..], &["--log-format", "json"]].concat());
     cluster.set_environment("RESTANTE_LOG", "trace");
     let admin = start(&mut cluster);
     let alice = admin.create_user("alice");
-    let (token, unknown) = (alice.create_token("alice", None), Secret::token([0x5c; 32]));
-    let (jwt, foreign) = (key.sign(json!({})), key.sign(json!({ "aud": "another" })));
+    let token = alice.create_token("alice", None);
+    let unknown = Secret::token([0x5c; 32]);
+    let jwt = key.sign(json!({}));
+    let foreign = key.sign(json!({ "aud": "another" }));
     for user in [admin.with_token(&token), admin.with_token(&token), admin.with_token(&jwt)] {
         user.identity();
     }
@@ -418,7 +428,8 @@ fn audit_log_records_logins_denials_and_administration_and_no_log_has_a_secret()
     alice.try_change(AccessChange::DeleteUser { user: name("admin") }).expect_err("a denial");
     cluster.stop(0);
 
-    let (log, hash) = (cluster.log(0), hash_token(&token).to_string());
+    let log = cluster.log(0);
+    let hash = hash_token(&token).to_string();
     let tokens = [admin_token(), token, unknown, jwt, foreign];
     let others = [PASSWORD, "a wrong password", "a password typed as the name", "$argon2", &hash];
     assert_no_secret(log.as_bytes(), &tokens.iter().map(Secret::expose).chain(others).collect::<Vec<_>>());
@@ -465,7 +476,8 @@ impl SigningKey {
 
     /// Signs a token for the user carol with the role `app`, with `changes` to its claims.
     fn sign(&self, changes: Value) -> Secret {
-        let (exp, realm) = (in_seconds(3600).0 / 1000, json!({ "roles": ["app"] }));
+        let exp = in_seconds(3600).0 / 1000;
+        let realm = json!({ "roles": ["app"] });
         let mut claims = json!({ "iss": ISSUER, "aud": "restante", "sub": "carol", "exp": exp, "realm": realm });
         claims.as_object_mut().expect("an object").extend(changes.as_object().expect("an object").clone());
         Secret::new(jwt(&json!({ "alg": "EdDSA", "kid": self.id }), &claims, |message| self.key.sign(message)))
@@ -503,7 +515,9 @@ impl Provider {
 
 #[test]
 fn jwts_follow_the_key_rotation_of_the_provider() {
-    let (provider, old, new) = (Provider::start(), SigningKey::new(1), SigningKey::new(2));
+    let provider = Provider::start();
+    let old = SigningKey::new(1);
+    let new = SigningKey::new(2);
     let mut cluster = prepare(1, &jwt_arguments(&provider.url));
     let admin = start(&mut cluster);
     admin.identity();
@@ -533,7 +547,8 @@ fn jwts_follow_the_key_rotation_of_the_provider() {
 
 #[test]
 fn mqtt_client_logs_in_with_a_jwt() {
-    let (provider, key) = (Provider::start(), SigningKey::new(1));
+    let provider = Provider::start();
+    let key = SigningKey::new(1);
     provider.publish(&[&key]);
     let mut cluster = prepare(1, &jwt_arguments(&provider.url));
     let address = start(&mut cluster).address;

@@ -169,7 +169,8 @@ fn server_with_data_of_another_cluster_does_not_disrupt() {
     fs::rename(&kept, cluster.data(2)).unwrap();
     cluster.start_server(2);
     let says = |status: &serde_json::Value, server: &str, other: &serde_json::Value| {
-        let (start, id) = (format!("{server} is unreachable"), other.as_str().expect("an id"));
+        let start = format!("{server} is unreachable");
+        let id = other.as_str().expect("an id");
         problems(status).lines().any(|line| line.starts_with(&start) && line.contains(id))
     };
     wait_for("c to name the cluster of the others", || {
@@ -271,7 +272,8 @@ fn newer_data_format_is_rejected_and_untouched() {
         assert!(!data.join("quarantine").exists(), "valid data was quarantined because of {}", path.display());
         fs::write(&path, good).unwrap();
     }
-    let (path, good) = (data.join("manifest"), fs::read(data.join("manifest")).unwrap());
+    let path = data.join("manifest");
+    let good = fs::read(data.join("manifest")).unwrap();
     let mut older = good.clone();
     set_format(&mut older, 2);
     fs::write(&path, older).unwrap();

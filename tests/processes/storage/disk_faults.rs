@@ -218,7 +218,8 @@ async fn scrub_detects_corruption_at_runtime() {
     }
     // While the others are down, a damaged server must not quarantine its data.
     wait_until_healthy(&cluster);
-    let (victim, others) = (0, [1, 2]);
+    let victim = 0;
+    let others = [1, 2];
     let before = replica_id(&cluster, victim);
     others.iter().for_each(|other| cluster.kill(*other));
     flip_bit(&cluster.data(victim).join("manifest"));

@@ -51,7 +51,8 @@ async fn full_disk_rejects_sends_serves_reads_and_loses_nothing() {
     });
     wait_for("the full disk to be logged", || cluster.log(0).contains("event=disk_full").then_some(()));
     let filler = good.open_producer(&name("carol")).await.unwrap();
-    let (mut filling, dave) = (Vec::new(), name("dave"));
+    let mut filling = Vec::new();
+    let dave = name("dave");
     for n in 0..20 {
         filling.push(filler.send(&dave, vec![n; 60_000]).await.unwrap());
     }

@@ -46,7 +46,8 @@ async fn idle_server_returns_the_disk_space_of_removed_messages() {
     // One old message must not keep its segment.
     fill(&client, "carol", 1).await;
     fill(&client, "bob", MESSAGES).await;
-    let (checkpoint, log) = (cluster.data(0).join("checkpoint"), cluster.data(0).join("log"));
+    let checkpoint = cluster.data(0).join("checkpoint");
+    let log = cluster.data(0).join("log");
     wait_for("the backlog to be in the checkpoint", || (bytes_in(&checkpoint) > TOTAL_BYTES).then_some(()));
     wait_for("the WAL to be truncated", || (bytes_in(&log) < limits::SEGMENT_BYTES_DEFAULT * 7 / 2).then_some(()));
     client.deregister("bob").await.unwrap();

@@ -38,7 +38,8 @@ pub fn secured(servers: usize, store: &str) -> Cluster {
 /// The settings of the administrator's client.
 pub fn admin_settings(cluster: &Cluster) -> ClientSettings {
     let mut settings = ClientSettings::new(cluster.addresses());
-    (settings.credentials, settings.timeout) = (Some(Credentials::Token(admin_token()).into()), TIMEOUT);
+    settings.credentials = Some(Credentials::Token(admin_token()).into());
+    settings.timeout = TIMEOUT;
     settings
 }
 
@@ -57,7 +58,10 @@ pub struct Features {
 
 impl Features {
     pub fn start(cluster: &Cluster, old: &Path) -> Self {
-        let (token, lease, jobs, stored) = Default::default();
+        let token = Default::default();
+        let lease = Default::default();
+        let jobs = Default::default();
+        let stored = Default::default();
         let mut features = Self { old: old.to_owned(), token, lease, jobs, stored };
         for command in [
             &["role", "create", "sender", "send queue:results"][..],

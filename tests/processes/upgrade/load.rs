@@ -28,7 +28,8 @@ impl Load {
     pub async fn start(cluster: &Cluster, phase: &str, old: &Path) -> Self {
         let (senders, recipients) = Self::PLAN;
         let plan = Plan { senders, recipients, messages_each: 10, per_second: 50, ..Plan::default() };
-        let (traffic, new) = (Traffic::start_with(admin_settings(cluster), plan).await, Path::new(RESTANTE));
+        let traffic = Traffic::start_with(admin_settings(cluster), plan).await;
+        let new = Path::new(RESTANTE);
         let streams = [(false, old, new), (false, new, old), (true, old, new), (true, new, old)];
         let streams = streams.into_iter().enumerate();
         let streams = streams
@@ -81,7 +82,8 @@ impl Stream {
         let output = cluster.directory().join(format!("{name}.jsonl"));
         let receiver = command(to, receive).stdout(File::create(&output).expect("a file")).spawn().expect("a receiver");
         let mut sender = command(from, send).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("a sender");
-        let (mut input, stop) = (sender.stdin.take().expect("a pipe"), Arc::new(AtomicBool::new(false)));
+        let mut input = sender.stdin.take().expect("a pipe");
+        let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let feeder = std::thread::spawn(move || {
             let mut last = 0;

@@ -83,7 +83,8 @@ fn what_only_one_side_knows_is_rejected_on_an_open_connection() {
         cluster.run(&["queue", "create", "jobs"]).ok();
         row(status, "a")["verified_index"].is_u64()
     });
-    let (mut raw, versions) = (Raw::silent(&cluster.address(0)), VersionRange { min: 13, max: 13 });
+    let mut raw = Raw::silent(&cluster.address(0));
+    let versions = VersionRange { min: 13, max: 13 };
     raw.write(&CLIENT_MAGIC);
     raw.request(&Request::Hello {
         versions,
@@ -124,7 +125,8 @@ fn next_reply(raw: &mut Raw) -> Reply {
 #[ignore = "needs an earlier build; run it with tests/upgrade/run"]
 async fn rolling_upgrade_and_rollback_lose_and_duplicate_nothing() {
     let old = PathBuf::from(std::env::var_os("RESTANTE_OLD").expect("RESTANTE_OLD is the path of the earlier build"));
-    let (old, new) = (old.as_path(), Path::new(RESTANTE));
+    let old = old.as_path();
+    let new = Path::new(RESTANTE);
     let shared = tempfile::tempdir().expect("a directory");
     let [store, backup] = ["store", "backup"].map(|name| shared.path().join(name).display().to_string());
     let mut cluster = secured(3, &store);
@@ -278,7 +280,8 @@ fn retry(cluster: &Cluster, arguments: &[&str]) {
 }
 
 fn wait_until_caught_up(cluster: &Cluster, index: usize) {
-    let (name, leader) = (cluster.name(index), cluster.name(cluster.wait_for_leader()));
+    let name = cluster.name(index);
+    let leader = cluster.name(cluster.wait_for_leader());
     let applied = |status: &Value, name: &str| row(status, name)["applied_index"].as_u64();
     let target =
         applied(&cluster.wait_until("the leader's index", |status| applied(status, &leader).is_some()), &leader);

@@ -57,7 +57,8 @@ impl Etcd {
         let cluster = Cluster::new("etcd")?;
         let members: Vec<_> = (0..SERVERS).map(|index| format!("e{index}={}", url(PEER_PORT, index))).collect();
         for index in 0..SERVERS {
-            let (client_url, peer_url) = (url(PORT, index), url(PEER_PORT, index));
+            let client_url = url(PORT, index);
+            let peer_url = url(PEER_PORT, index);
             let mut command = Command::new(program());
             command.args([
                 format!("--name=e{index}"),
@@ -144,7 +145,8 @@ struct EtcdProducer(KvClient);
 #[async_trait]
 impl Producer for EtcdProducer {
     async fn send(&mut self, inbox: &Name, id: u64, payload: Bytes) -> Result<PublishAck> {
-        let (mut client, key) = (self.0.clone(), format!("{}{id:016}", prefix(inbox)));
+        let mut client = self.0.clone();
+        let key = format!("{}{id:016}", prefix(inbox));
         // A task starts the request at once, so that sends overlap.
         let put = tokio::spawn(async move { client.put(key, payload.to_vec(), None).await });
         Ok(Box::pin(async move { Ok(put.await?.map(drop)?) }))

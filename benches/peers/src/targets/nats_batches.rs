@@ -69,7 +69,8 @@ impl BatchProducer {
 
     fn start(&mut self, inbox: &Name) -> Arc<Batch> {
         self.batches += 1;
-        let (connection, id) = (self.connection.clone(), format!("{}-{}", self.connection.prefix, self.batches));
+        let connection = self.connection.clone();
+        let id = format!("{}-{}", self.connection.prefix, self.batches);
         Arc::new(Batch { connection, id, subject: subject(inbox), messages: AtomicU64::new(0) })
     }
 }

@@ -233,7 +233,9 @@ impl Target for QuorumQueues {
     }
 
     async fn consumer(&self, mut index: usize, inbox: &str, sink: Arc<Sink>) -> Result<ConsumerTask> {
-        let (queue, prefetch, ack_every) = (inbox.to_owned(), self.prefetch, self.ack_every);
+        let queue = inbox.to_owned();
+        let prefetch = self.prefetch;
+        let ack_every = self.ack_every;
         let first_port = self.first_port();
         let mut subscription = Some(subscribe(first_port, index, inbox, prefetch).await?);
         Ok(ConsumerTask::spawn(async move {
@@ -283,7 +285,8 @@ impl Producer for AmqpProducer {
     async fn send(&mut self, inbox: &Name, _id: u64, payload: Bytes) -> Result<PublishAck> {
         let options = BasicPublishOptions { mandatory: true, ..Default::default() };
         let properties = BasicProperties::default().with_delivery_mode(PERSISTENT);
-        let (channel, queue) = (Arc::clone(&self.channel), inbox.as_str().into());
+        let channel = Arc::clone(&self.channel);
+        let queue = inbox.as_str().into();
         let mut confirmed: PublishAck = Box::pin(async move {
             let confirm = channel.basic_publish("".into(), queue, options, &payload, properties).await?.await?;
             ensure!(confirm.is_ack(), "the message was nacked");

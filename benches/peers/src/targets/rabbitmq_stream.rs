@@ -119,7 +119,8 @@ impl Connection {
             if self.input.len() >= 4 && self.input.len() - 4 >= (&self.input[..]).get_u32() as usize {
                 let length = self.input.get_u32() as usize;
                 let mut frame = self.input.split_to(length).freeze();
-                let (key, _version) = (frame.get_u16(), frame.get_u16());
+                let key = frame.get_u16();
+                let _version = frame.get_u16();
                 if key != HEARTBEAT {
                     return Ok((key, frame));
                 }
@@ -164,12 +165,16 @@ async fn locate(node: usize, streams: &[Name]) -> Result<HashMap<Name, Placement
     let mut frame = Connection::open(node).await?.request(METADATA, encode).await?;
     let mut nodes = HashMap::new();
     for _ in 0..frame.get_u32() {
-        let (reference, _host, port) = (frame.get_u16(), get_string(&mut frame), frame.get_u32());
+        let reference = frame.get_u16();
+        let _host = get_string(&mut frame);
+        let port = frame.get_u32();
         nodes.insert(reference, port as usize - usize::from(PORT));
     }
     let mut placements = HashMap::new();
     for _ in 0..frame.get_u32() {
-        let (stream, code, leader) = (get_string(&mut frame), frame.get_u16(), frame.get_u16());
+        let stream = get_string(&mut frame);
+        let code = frame.get_u16();
+        let leader = frame.get_u16();
         let replicas = frame.get_u32() as usize;
         frame.advance(2 * replicas);
         ensure!(code == CODE_OK, "stream {stream} is unavailable: code {code}");
@@ -336,7 +341,8 @@ async fn write(mut connection: Connection, mut queue: mpsc::UnboundedReceiver<Qu
             frame = connection.next_frame() => {
                 let (key, mut frame) = frame?;
                 ensure!(key == PUBLISH_CONFIRM, "expected a confirm, got key {key}");
-                let (_publisher, count) = (frame.get_u8(), frame.get_u32());
+                let _publisher = frame.get_u8();
+                let count = frame.get_u32();
                 for ack in (0..count).filter_map(|_| pending.remove(&frame.get_u64())) {
                     ack.send(()).ok();
                 }
@@ -397,7 +403,8 @@ impl Reader {
 
     /// Reads until the connection fails.
     async fn read(&mut self, mut connection: Connection) -> Result<()> {
-        let (mut unacked, mut chunks) = (0, 0);
+        let mut unacked = 0;
+        let mut chunks = 0;
         let mut delay = pin!(sleep(ACK_DELAY));
         loop {
             let is_ack_due = tokio::select! {

@@ -258,7 +258,8 @@ impl Reader {
     }
 
     async fn read_and_trim(&mut self, mut connection: MultiplexedConnection) -> Result<()> {
-        let (mut unacked, mut unacked_since) = (0, Instant::now());
+        let mut unacked = 0;
+        let mut unacked_since = Instant::now();
         loop {
             let mut pipeline = redis::pipe();
             if unacked >= ACK_EVERY || (unacked > 0 && unacked_since.elapsed() >= ACK_DELAY) {
@@ -285,7 +286,8 @@ impl Reader {
     /// Passes the payloads in `[[stream, [[id, [field, payload]], ...]]]` to the sink, and returns the ids.
     fn receive(&self, reply: Value) -> Vec<Vec<u8>> {
         let items = |value: Value| if let Value::Array(items) = value { items } else { Vec::new() };
-        let (mut ids, mut payloads) = (Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut payloads = Vec::new();
         for entry in items(reply).into_iter().filter_map(|stream| items(stream).pop()).flat_map(items) {
             let mut entry = items(entry);
             if let Some(Value::BulkString(payload)) = entry.pop().and_then(|fields| items(fields).pop()) {

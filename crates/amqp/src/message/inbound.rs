@@ -45,7 +45,8 @@ impl<'a> Properties<'a> {
     }
 
     fn read(mut input: Reader<'a>) -> Option<Self> {
-        let (flags, mut values) = (input.u16()?, [None; PROPERTIES.len()]);
+        let flags = input.u16()?;
+        let mut values = [None; PROPERTIES.len()];
         for (position, &(_, letter)) in PROPERTIES.iter().enumerate().filter(|(it, _)| flags & flag(*it) != 0) {
             let bytes = if letter == SHORT { input.short_string() } else { input.value(letter) }?;
             values[position] = Some(Field { letter, bytes }.is_valid(0).then_some(bytes)?);
@@ -65,7 +66,8 @@ impl<'a> Properties<'a> {
     fn write(&self, exchange: &str, routing_key: &str, content: &mut BytesMut) -> Result<Head, Failure> {
         let ttl_ms = self.values[EXPIRATION].map_or(Ok(0), ttl_ms)?;
         let mut values = self.values;
-        (values[REPLY_TO], values[USER_ID]) = (self.reply_to, self.user_id);
+        values[REPLY_TO] = self.reply_to;
+        values[USER_ID] = self.user_id;
         let start = reserve_count(content);
         let mut headers = HeaderWriter { content, count: 0, has_copies: false };
         for (&(name, letter), bytes) in PROPERTIES.iter().zip(values) {
@@ -89,7 +91,8 @@ impl<'a> Properties<'a> {
             headers.add(ROUTING_KEY, routing_key);
         }
         set_count(headers.content, start, headers.count);
-        let (bytes, limit) = (content.len() - start, limits::ROUTED_HEADERS_BYTES_MAX);
+        let bytes = content.len() - start;
+        let limit = limits::ROUTED_HEADERS_BYTES_MAX;
         if bytes > limit {
             return Err(invalid(format_args!("the properties have {bytes} bytes as text, but the limit is {limit}")));
         }
@@ -99,7 +102,8 @@ impl<'a> Properties<'a> {
 
 /// A TTL of 0 would mean none, so an expiration of 0 becomes 1.
 fn ttl_ms(expiration: &[u8]) -> Result<u64, Failure> {
-    let (text, limit) = (String::from_utf8_lossy(expiration), limits::ARGUMENT_MS_MAX);
+    let text = String::from_utf8_lossy(expiration);
+    let limit = limits::ARGUMENT_MS_MAX;
     match text.parse::<u64>() {
         Ok(ms) if ms <= limit => Ok(ms.max(1)),
         _ => Err(invalid(format_args!("invalid expiration '{text}': give 0 to {limit} milliseconds"))),
@@ -126,7 +130,8 @@ impl HeaderWriter<'_> {
     }
 
     fn add_table(&mut self, table: &[u8]) -> Result<(), Failure> {
-        let (mut entries, mut letters) = (Reader(table), String::new());
+        let mut entries = Reader(table);
+        let mut letters = String::new();
         while let Some((name, field)) = entries.entry() {
             // `Properties::parse` has checked the names.
             let name = str::from_utf8(name).unwrap_or_default();
@@ -166,7 +171,8 @@ fn set_count(content: &mut BytesMut, position: usize, count: usize) {
         content[position] = count as u8;
         return;
     }
-    let (varint, end) = (frame::encode(&(count as u32)), content.len());
+    let varint = frame::encode(&(count as u32));
+    let end = content.len();
     content.resize(end + varint.len() - 1, 0);
     content.copy_within(position + 1..end, position + varint.len());
     content[position..][..varint.len()].copy_from_slice(&varint);

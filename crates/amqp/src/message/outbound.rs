@@ -89,7 +89,9 @@ struct View<'a> {
 impl<'a> View<'a> {
     fn of(message: &Stored<'a>) -> Self {
         let mut view = Self { content: message.content, ..Self::default() };
-        let (mut exchange, mut routing_key, mut has_entries) = (None, None, false);
+        let mut exchange = None;
+        let mut routing_key = None;
+        let mut has_entries = false;
         for (name, text) in headers::pairs(message.content) {
             match name {
                 EXCHANGE => exchange = exchange.or(Some(text)),
@@ -107,7 +109,8 @@ impl<'a> View<'a> {
         view.routing_key = routing_key.unwrap_or(if exchange.is_some() { "" } else { message.queue });
         view.rerouted = message.history.and_then(|history| history.rerouted.as_deref());
         if let Some(rerouted) = view.rerouted {
-            (view.exchange, view.routing_key) = (rerouted.exchange.as_str(), rerouted.routing_key.as_str());
+            view.exchange = rerouted.exchange.as_str();
+            view.routing_key = rerouted.routing_key.as_str();
             view.original_expiration = view.properties[EXPIRATION].take().map(|(text, _)| text);
         }
         if let Some(history) = message.history.filter(|_| message.counts_deliveries) {
@@ -129,7 +132,8 @@ impl<'a> View<'a> {
     }
 
     fn put_properties(&self, output: &mut BytesMut) {
-        let (start, mut flags) = (output.len(), 0);
+        let start = output.len();
+        let mut flags = 0;
         output.put_u16(flags);
         for (position, property) in self.properties.iter().enumerate() {
             let Some((text, is_base64)) = *property else { continue };

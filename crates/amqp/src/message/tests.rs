@@ -49,7 +49,9 @@ fn publish(exchange: &str, properties: &[u8]) -> Result<(Head, Bytes), Failure> 
 
 /// The route and the properties with which a message leaves the queue `jobs`.
 fn deliver(content: &[u8], history: Option<&History>) -> (String, Vec<u8>) {
-    let (mut output, mut frames, mut position) = (Encoder::new(FRAME_BYTES_MIN), Vec::new(), 0);
+    let mut output = Encoder::new(FRAME_BYTES_MIN);
+    let mut frames = Vec::new();
+    let mut position = 0;
     output.deliver(1, "tag", 1, false, &Stored { queue: "jobs", content, history, counts_deliveries: true });
     while let Some(decoded) = codec::decode(&output.bytes[position..], u32::MAX).unwrap() {
         position += decoded.bytes;
@@ -192,7 +194,8 @@ fn dead_letter_has_its_deaths_and_no_blind_copies() {
     };
     let history = History { deliveries: 4, attempts: 1, rerouted: Some(Box::new(rerouted)), ..History::default() };
     let (route, received) = deliver(&content, Some(&history));
-    let (received, text) = (parsed(&received), |text: &str| AMQPValue::LongString(text.into()));
+    let received = parsed(&received);
+    let text = |text: &str| AMQPValue::LongString(text.into());
     let headers = received.headers().as_ref().unwrap().inner();
     assert_eq!((route.as_str(), received.expiration(), headers.len()), ("dlx:dead", &None, 8));
     assert_eq!((&headers["x-first-death-queue"], &headers["x-last-death-queue"]), (&text("a"), &text("b")));

@@ -230,8 +230,10 @@ impl Channel {
             (Phase::Open, Step::Publish(message)) => result = message.and_then(|it| self.publish(shared, it)),
             (Phase::Open, Step::Method(method)) => result = self.on_method(shared, method),
             (Phase::Unopened | Phase::Failed, Step::Method(AMQPClass::Channel(Open(_)))) => {
-                (self.phase, self.deliveries) = (Phase::Open, Deliveries::new(self.number));
-                (self.confirms, self.last_queue) = (None, None);
+                self.phase = Phase::Open;
+                self.deliveries = Deliveries::new(self.number);
+                self.confirms = None;
+                self.last_queue = None;
                 self.send(shared, AMQPClass::Channel(OpenOk(channel::OpenOk {})));
             }
             // Both sides have closed the channel at the same time.
@@ -337,7 +339,8 @@ impl Channel {
     }
 
     fn close(&mut self, shared: &mut Shared, failure: Option<Failure>) {
-        (self.phase, self.deliveries.is_active) = (Phase::Closing(failure), false);
+        self.phase = Phase::Closing(failure);
+        self.deliveries.is_active = false;
         self.release_held(shared);
     }
 

@@ -81,7 +81,8 @@ impl Channel {
 
     fn consume(&mut self, shared: &mut Shared, consume: basic::Consume) -> Result<(), Failure> {
         let basic::Consume { queue, consumer_tag: mut tag, no_ack, exclusive, nowait, arguments, .. } = consume;
-        let (mut queue, arguments) = (self.queue_name(&queue)?, codec::arguments(&arguments));
+        let mut queue = self.queue_name(&queue)?;
+        let arguments = codec::arguments(&arguments);
         let subject = Subject::queue(&queue);
         if tag.as_str().is_empty() {
             tag = ShortString::truncated(shared.generate_name(GENERATED_TAG_PREFIX).as_str());

@@ -133,14 +133,16 @@ impl Deliveries {
         let Some(consumer) = self.consumers.get_mut(&id).filter(|it| it.prefetch > 0) else { return };
         let Subscription { no_ack, is_quorum: counts_deliveries, .. } = consumer.subscription;
         for ((first, run), contents) in runs.iter().zip(contents) {
-            let (mut rest, history) = (&contents[..], run.first.history.as_deref());
+            let mut rest = &contents[..];
+            let history = run.first.history.as_deref();
             let split = run.sizes().map_while(|bytes| rest.split_off(..bytes as usize));
             for (lease, content) in (first.0..).map(Tag).zip(split) {
                 if !self.is_active || shared.ending.is_some() || (!no_ack && self.limits.is_reached()) {
                     consumer.pause(shared, id);
                     return self.paused.push_back(id);
                 }
-                (self.last_tag, consumer.delivered) = (self.last_tag + 1, lease);
+                self.last_tag += 1;
+                consumer.delivered = lease;
                 let Subscription { tag, queue, .. } = &consumer.subscription;
                 let message = Stored { queue, content, history, counts_deliveries };
                 shared.output.deliver(self.channel, tag.as_str(), self.last_tag, run.first.redelivered, &message);
@@ -184,7 +186,8 @@ impl Deliveries {
 
     /// Settles the delivery `tag`, and with `multiple` all earlier ones. The tag 0 then stands for the last.
     pub fn settle(&mut self, shared: &mut Shared, tag: u64, multiple: bool, how: &Settlement) -> Result<(), Failure> {
-        let (last, is_all) = (self.unacked.remove(&tag), multiple && tag == 0);
+        let last = self.unacked.remove(&tag);
+        let is_all = multiple && tag == 0;
         if last.is_none() && !is_all {
             return Err(Failure::new(Code::PreconditionFailed, format_args!("unknown delivery tag {tag}")));
         }
@@ -224,7 +227,8 @@ impl Deliveries {
     /// Gives back the messages that were settled after the publish `rejected`, which closes the channel.
     pub fn revoke_held(&mut self, rejected: u64) {
         for (publish, _, how) in self.held.iter_mut().filter(|(publish, ..)| *publish >= rejected) {
-            (*publish, *how) = (rejected, Settlement::Nack(Nack::Release));
+            *publish = rejected;
+            *how = Settlement::Nack(Nack::Release);
         }
     }
 

@@ -60,7 +60,8 @@ impl Subject {
     }
 
     pub fn routing_failure(&self, shared: &Shared, error: &RoutingError) -> Failure {
-        let (Self { kind, name }, subject) = (self, self.describe(shared));
+        let Self { kind, name } = self;
+        let subject = self.describe(shared);
         let (code, reason) = match error {
             RoutingError::NoSuchExchange(name) => return Self::exchange(name).not_found(shared),
             RoutingError::InvalidArgument { argument, reason } => {

@@ -214,7 +214,8 @@ impl AmqpSession {
             random,
             terms,
         };
-        let (channels, busy) = Default::default();
+        let channels = Default::default();
+        let busy = Default::default();
         Self { channels, busy, shared, is_blocked: false, is_updating_secret: false, is_draining: false }
     }
 
@@ -485,9 +486,11 @@ impl AmqpSession {
     pub fn shrink(&mut self) {
         let shared = &mut self.shared;
         if shared.output.bytes.is_empty() {
-            (shared.output.bytes, shared.delivered_bytes) = (BytesMut::new(), 0);
+            shared.output.bytes = BytesMut::new();
+            shared.delivered_bytes = 0;
         }
-        (shared.head, shared.exchanges) = Default::default();
+        shared.head = Default::default();
+        shared.exchanges = Default::default();
         shared.publisher.shrink();
         shared.consumers.shrink();
     }

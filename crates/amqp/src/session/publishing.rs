@@ -116,7 +116,8 @@ impl Channel {
             (Expects::Method, Frame::Publish(publish)) => {
                 publish.exchange.clone_into(&mut assembly.exchange);
                 publish.routing_key.clone_into(&mut assembly.routing_key);
-                (assembly.is_mandatory, assembly.is_immediate) = (publish.mandatory, publish.immediate);
+                assembly.is_mandatory = publish.mandatory;
+                assembly.is_immediate = publish.immediate;
                 assembly.expects = Expects::Header;
                 None
             }
@@ -143,7 +144,8 @@ impl Channel {
 
     /// Checks a message's size and properties, and starts its content.
     fn on_header(&mut self, shared: &mut Shared, body_bytes: u64, properties: &[u8]) -> Result<(), Failure> {
-        let (max_payload, user) = (shared.terms.max_payload, &shared.terms.negotiated.user);
+        let max_payload = shared.terms.max_payload;
+        let user = &shared.terms.negotiated.user;
         if self.assembly.is_immediate {
             // The tests of py-amqp compare the whole text.
             return Err(Failure::new(Code::NotImplemented, "immediate=true"));

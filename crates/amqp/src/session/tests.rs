@@ -28,7 +28,8 @@ struct Rig {
 
 impl Rig {
     fn new() -> Self {
-        let (negotiated, server) = (Negotiated::default(), Name::new("a").unwrap());
+        let negotiated = Negotiated::default();
+        let server = Name::new("a").unwrap();
         let session =
             AmqpSession::new(Terms { negotiated, connection: Id(1), server, max_payload: 1 << 20, seed: [0; 32] });
         let mut rig = Self { session, client: Encoder::new(4096), outcomes: 0, consumers: 0 };
@@ -131,7 +132,8 @@ impl Rig {
     }
 
     fn methods(&mut self) -> Vec<String> {
-        let (mut output, mut methods) = (self.session.output().split(), Vec::new());
+        let mut output = self.session.output().split();
+        let mut methods = Vec::new();
         while let Some(Decoded { channel, frame, bytes }) = codec::decode(&output, codec::FRAME_BYTES_MAX).unwrap() {
             if let Frame::Method(method) = frame {
                 methods.push(format!("{channel} {method:?}"));

@@ -144,7 +144,8 @@ impl Channel {
         let is_generated = declare.queue.as_str().is_empty() && !passive;
         let name =
             if is_generated { shared.generate_name(GENERATED_QUEUE_PREFIX) } else { self.queue_name(&declare.queue)? };
-        let (subject, success) = (Subject::queue(&name), (!nowait).then(|| Success::Declared(name.clone())));
+        let subject = Subject::queue(&name);
+        let success = (!nowait).then(|| Success::Declared(name.clone()));
         self.last_queue = Some(name.clone());
         let call = if name.as_str() == REPLY_TO {
             self.reply_after_commit(success.map(|it| it.method(&Answer::Counts { messages: 0, consumers: 1 })));
@@ -159,7 +160,8 @@ impl Channel {
         } else if name.starts_with(RESERVED_PREFIX) && !is_generated {
             return Err(subject.routing_failure(shared, &RoutingError::ReservedName));
         } else {
-            let (durable, arguments) = (durable && !exclusive, codec::arguments(&declare.arguments));
+            let durable = durable && !exclusive;
+            let arguments = codec::arguments(&declare.arguments);
             let declaration = QueueDeclaration { durable, auto_delete, exclusive, arguments };
             Call::Change(RoutingChange::DeclareQueue { name, declaration })
         };

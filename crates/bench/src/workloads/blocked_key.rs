@@ -16,7 +16,8 @@ use crate::sink::IDLE_TIMEOUT;
 impl Bench<'_> {
     /// Fills a queue with messages of one key, leases the first, and measures how soon one with another key arrives.
     pub(super) async fn blocked_key(&self, restante: &Restante) -> Result<Value> {
-        let (client, to) = (restante.connect(0).await?, self.create_inboxes(1).await?);
+        let client = restante.connect(0).await?;
+        let to = self.create_inboxes(1).await?;
         let senders = self.open(self.plan.senders, &|_| Route::One(0, Arc::clone(&to))).await?;
         let queue = client.queue(&to[0]);
         let mut consumer = queue.consume(restante.prefetch()).await?;

@@ -26,7 +26,8 @@ impl Bench<'_> {
         let plan = self.plan;
         let to = self.create_inboxes(plan.inboxes).await?;
         // Each sender starts where the one before it ends, so all inboxes get the same number of messages.
-        let (each, extra) = (plan.deep_backlog as usize / plan.senders, plan.deep_backlog as usize % plan.senders);
+        let each = plan.deep_backlog as usize / plan.senders;
+        let extra = plan.deep_backlog as usize % plan.senders;
         let senders =
             self.open(plan.senders, &|index| Route::Spread(index * each + index.min(extra), Arc::clone(&to))).await?;
         let idle_rss_mb = meter::resident_mb(&self.cluster.pids());

@@ -84,7 +84,8 @@ impl<'a> Bench<'a> {
         cluster: &'a mut dyn Cluster,
         progress: Arc<Progress>,
     ) -> Self {
-        let (clock, generator) = (Clock::default(), PayloadGenerator::new(plan.payload_bytes));
+        let clock = Clock::default();
+        let generator = PayloadGenerator::new(plan.payload_bytes);
         let common = Arc::new(Common { clock, generator, progress, acks: Default::default() });
         Self { workload, plan, target, cluster, clock, common }
     }
@@ -137,7 +138,8 @@ impl<'a> Bench<'a> {
     /// Opens `count` producers.
     async fn open(&self, count: usize, route: &dyn Fn(usize) -> Route) -> Result<Vec<Sender>> {
         let opening = (0..count).map(async |index| {
-            let (mut producer, route) = (self.target.producer(index).await?, route(index));
+            let mut producer = self.target.producer(index).await?;
+            let route = route(index);
             let (Route::Spread(_, inboxes) | Route::One(_, inboxes)) = &route;
             producer.prepare(inboxes).await?;
             anyhow::Ok(Sender::new(index, producer, route, Arc::clone(&self.common)))
@@ -148,7 +150,8 @@ impl<'a> Bench<'a> {
     /// Sends a backlog of `messages`. Returns the outcomes, the publish acks per second and the resource usage.
     async fn fill(&self, senders: Vec<Sender>, messages: u64) -> (Vec<Sent>, f64, Usage) {
         self.phase("filling");
-        let (meter, start) = (Meter::begin(&self.cluster.pids()), self.clock.now());
+        let meter = Meter::begin(&self.cluster.pids());
+        let start = self.clock.now();
         let until = self.plan.fill_timeout.map_or(u64::MAX, |timeout| start + timeout.as_nanos() as u64);
         let sent = self.closed_loops(senders, until, messages).done().await;
         let rate = per_second(self.common.progress.acks.load(Relaxed), start, self.common.acks.lock().last);
@@ -161,7 +164,8 @@ impl<'a> Bench<'a> {
         let began = self.clock.now();
         loop {
             let asked_at = self.clock.now();
-            let (left, ms) = (self.target.backlog(inboxes).await, (asked_at - began) / 1_000_000);
+            let left = self.target.backlog(inboxes).await;
+            let ms = (asked_at - began) / 1_000_000;
             if matches!(left, Ok(0)) || ms > ACK_TIMEOUT_MS {
                 return Ok((json!({ "left": left.context("cannot read the backlog")?, "ms": ms }), asked_at));
             }

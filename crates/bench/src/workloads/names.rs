@@ -90,7 +90,8 @@ impl Bench<'_> {
     async fn snapshot(&self, restante: &Restante, admin: ClientSettings) -> Result<(usize, f64)> {
         let client = restante.connect_with(admin).await?;
         let began = self.clock.now();
-        let (mut backup, mut bytes) = (client.admin().backup().await?, 0);
+        let mut backup = client.admin().backup().await?;
+        let mut bytes = 0;
         while let Some(part) = backup.next().await? {
             bytes += part.len();
         }

@@ -45,7 +45,8 @@ impl Bench<'_> {
         self.wait_for_deliveries().await;
         let counts = recipients.finish(&sent).await;
         let since = |from: u64, to: u64| milliseconds(to.saturating_sub(from));
-        let (first, last) = (counts.deliveries.first, counts.deliveries.last);
+        let first = counts.deliveries.first;
+        let last = counts.deliveries.last;
         Ok(extend(
             counts.json(self.workload),
             json!({

@@ -87,7 +87,8 @@ impl AdapterConsumer {
     /// Changes the limit of leases. With 0, the queue leases no more.
     pub fn set_prefetch(&mut self, prefetch: u32) {
         let revision = self.prefetch.map_or(1, |last| last.revision + 1);
-        (self.prefetch, self.is_prefetch_new) = (Some(PrefetchChange { revision, prefetch }), true);
+        self.prefetch = Some(PrefetchChange { revision, prefetch });
+        self.is_prefetch_new = true;
     }
 
     /// Whether a settlement or a change of the prefetch is in no command yet.
@@ -97,7 +98,8 @@ impl AdapterConsumer {
 
     /// Takes as many changes as fit one command. It may overtake sends.
     pub fn take_command(&mut self, request_id: RequestId) -> Bytes {
-        let (mut settlements, mut bytes) = (Vec::new(), 0);
+        let mut settlements = Vec::new();
+        let mut bytes = 0;
         while let Some(entry) = self.settlements.first_entry().filter(|_| settlements.len() < limits::SETTLEMENTS_MAX) {
             bytes += entry.get().1.bytes();
             if bytes > limits::SETTLE_BYTES_MAX && !settlements.is_empty() {
@@ -127,7 +129,9 @@ impl AdapterConsumer {
     pub fn on_leased(&mut self, tag: Tag, lease_ms: u64, now: Instant) {
         let Some(renewal) = &mut self.renewal else { return };
         renewal.open.insert(tag, now);
-        (renewal.last_arrived, renewal.lease_ms, renewal.withheld_since) = (tag.0, lease_ms, None);
+        renewal.last_arrived = tag.0;
+        renewal.lease_ms = lease_ms;
+        renewal.withheld_since = None;
         let due = now + renewal.interval();
         renewal.due = Some(renewal.due.map_or(due, |at| at.min(due)));
     }

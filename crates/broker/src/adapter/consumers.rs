@@ -149,7 +149,8 @@ impl Consumers {
         }
         let entry = self.change(consumer);
         if entry.phase != Phase::DetachSubmitted {
-            (entry.phase, entry.consumer.started) = (Phase::Detaching, delivered);
+            entry.phase = Phase::Detaching;
+            entry.consumer.started = delivered;
         }
     }
 
@@ -217,7 +218,8 @@ impl Consumers {
     fn encode_changes(&mut self) {
         for id in self.changed.drain(..) {
             let Some(entry) = self.entries.get_mut(&id) else { continue };
-            (entry.is_listed, entry.last_dead_letter) = (false, Tag(0));
+            entry.is_listed = false;
+            entry.last_dead_letter = Tag(0);
             while entry.consumer.has_changes() {
                 self.requests.push(Some(id), |request_id| entry.consumer.take_command(request_id));
                 entry.unanswered += 1;
@@ -225,7 +227,8 @@ impl Consumers {
             match (entry.phase, entry.unanswered) {
                 (Phase::Detaching, 0) => {
                     self.requests.push(Some(id), |request_id| entry.consumer.detach(request_id));
-                    (entry.phase, entry.unanswered) = (Phase::DetachSubmitted, 1);
+                    entry.phase = Phase::DetachSubmitted;
+                    entry.unanswered = 1;
                 }
                 (Phase::Settling, 0) => _ = self.entries.remove(&id),
                 _ => {}

@@ -110,7 +110,8 @@ impl<'a> InputPermit<'a> {
     /// if the input that needed that is still unfinished.
     pub fn extend_to(&mut self, bytes: usize) {
         self.permits.iter().for_each(|(permit, _)| permit.keep_waiting());
-        let (broker, missing) = (self.broker, bytes.saturating_sub(self.reserved_bytes()));
+        let broker = self.broker;
+        let missing = bytes.saturating_sub(self.reserved_bytes());
         if missing > 0 && !self.is_waiting() {
             // The minimum bounds the number of permits.
             let bytes = missing.max(self.reserved_bytes() / 8);
@@ -162,7 +163,8 @@ impl OutputPermits {
     ) -> (EventBatch<'p>, bool) {
         if pulls && !self.is_empty() {
             // The rest of the output would keep the whole buffer allocated.
-            (*output, self.0) = (output[..].into(), Vec::new());
+            *output = output[..].into();
+            self.0 = Vec::new();
         }
         let mut batch = if pulls { pipeline.take_events() } else { pipeline.take_replies() };
         self.0.append(&mut batch.permits);

@@ -184,7 +184,8 @@ impl<T> Publisher<T> {
     pub fn on_reply(&mut self, reply: Reply, now: Instant) -> Option<Reply> {
         match reply {
             Reply::PublishAcks { first, outcomes, .. } => {
-                (self.first_outcome, self.outcomes) = (first.0, outcomes.into())
+                self.first_outcome = first.0;
+                self.outcomes = outcomes.into();
             }
             Reply::SendDenied { user, permission, .. } => {
                 self.denial = Some(Box::new(ErrorCode::PermissionDenied { user, permission }));
@@ -224,7 +225,8 @@ impl<T> Publisher<T> {
     /// Takes the first message, if its outcome has arrived.
     pub fn next_outcome(&mut self) -> Option<Published<T>> {
         let outcome = loop {
-            let (run, index) = (self.outcomes.front()?, (self.confirmed + 1).checked_sub(self.first_outcome)?);
+            let run = self.outcomes.front()?;
+            let index = (self.confirmed + 1).checked_sub(self.first_outcome)?;
             if index < u64::from(run.count) {
                 break run.nth(index as u32).outcome;
             }
@@ -235,7 +237,8 @@ impl<T> Publisher<T> {
         let (message, token) = self.messages.pop_front().zip(self.tokens.pop_front())?;
         self.bytes -= message.memory_bytes();
         self.confirmed += 1;
-        (self.submitted, self.blocked_attempts) = (self.submitted.saturating_sub(1), 0);
+        self.submitted = self.submitted.saturating_sub(1);
+        self.blocked_attempts = 0;
         if !self.is_deferred() {
             self.blocked = None;
         }
@@ -251,13 +254,17 @@ impl<T> Publisher<T> {
     pub fn advance(&mut self, now: Instant) {
         if self.resend_at.take_if(|at| *at <= now).is_some() {
             let size = if self.blocked_attempts > 0 { 1 } else { self.window().div_ceil(2).max(WINDOW_MIN) };
-            (self.window, self.submitted) = ((size, self.confirmed), 0);
+            self.window = (size, self.confirmed);
+            self.submitted = 0;
         }
     }
 
     /// Gives up the messages without an outcome. Some may still be stored, so no message may be pushed afterwards.
     pub fn abandon(&mut self) {
-        (self.messages, self.tokens, self.submitted, self.bytes) = (VecDeque::new(), VecDeque::new(), 0, 0);
+        self.messages = VecDeque::new();
+        self.tokens = VecDeque::new();
+        self.submitted = 0;
+        self.bytes = 0;
     }
 
     /// Frees the memory of a past burst.

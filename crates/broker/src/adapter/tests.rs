@@ -133,7 +133,8 @@ fn settlements_form_ranges_that_fit_their_commands() {
 
 #[test]
 fn dead_letters_keep_the_order_of_their_rejection() {
-    let (mut consumers, reject) = (attached(), Settlement::Nack(Nack::DeadLetter { reason: String::new() }));
+    let mut consumers = attached();
+    let reject = Settlement::Nack(Nack::DeadLetter { reason: String::new() });
     [2, 3, 1].into_iter().for_each(|tag| consumers.settle(ID, Tag(tag), reject.clone()));
     assert_eq!(Vec::from_iter(consumers.take_commands().iter().flat_map(ranges)), [(2, 3), (1, 1)]);
 }
@@ -156,7 +157,8 @@ fn detach_waits_for_an_ack_that_must_be_repeated() {
 
 #[test]
 fn lease_is_renewed_until_the_maximum_after_the_last_earlier_ack() {
-    let (consumer, start) = (&mut AdapterConsumer::renewing(ID, 3000), now());
+    let consumer = &mut AdapterConsumer::renewing(ID, 3000);
+    let start = now();
     (1..=3).for_each(|tag| consumer.on_leased(Tag(tag), 3000, start));
     let renewed_at = |consumer: &mut AdapterConsumer, seconds, withheld| {
         consumer.renew(Duration::from_secs(10), withheld, start + Duration::from_secs(seconds));

@@ -129,7 +129,8 @@ impl BoundConnection {
 
     /// Answers a query from the local state.
     async fn read_local(&self, query: RoutingQuery) -> Result<RoutingAnswer, ErrorCode> {
-        let (session, query) = (self.session(), &Query::Routing(Box::new(query)));
+        let session = self.session();
+        let query = &Query::Routing(Box::new(query));
         retry(|| async move {
             session.authorize(Request::Query(query)).await?;
             let grants = session.grants()?;
@@ -223,7 +224,8 @@ impl BoundConnection {
     /// Waits while the queue is exclusive to a connection that may be dead. A client that has lost its server declares the same
     /// queue elsewhere before the cluster has ended its old connection.
     async fn wait_while_lock_is_in_doubt(&self, name: &Name) -> Result<(), ErrorCode> {
-        let (node, start) = (&self.session().node, runtime::now());
+        let node = &self.session().node;
+        let start = runtime::now();
         let mut doubted_at = start;
         while let Some((owner, server)) = self.queue(name).await?.and_then(|queue| queue.exclusive_to) {
             let now = runtime::now();
@@ -241,7 +243,8 @@ impl BoundConnection {
     /// Whether `server` is another server that answers and serves clients.
     fn is_serving(&self, server: &Name) -> bool {
         let replica = &self.session().node.replica;
-        let (verdict, stored) = (replica.verdict(), replica.membership());
+        let verdict = replica.verdict();
+        let stored = replica.membership();
         let id = stored.membership().nodes().find(|(_, member)| member.name == *server).map(|(id, _)| *id);
         id.and_then(|id| verdict.peers.get(&id)).is_some_and(|peer| peer.reach == Reach::Full && peer.serves)
     }
@@ -301,7 +304,8 @@ mod tests {
         let server = Server::start_with(None, Presented::nothing("127.0.0.1:2")).await;
         let open = async || server.caller.open_connection(ConnectionLabel::default()).await;
         until(async || open().await.is_ok()).await;
-        let (first, second) = (open().await.unwrap(), open().await.unwrap());
+        let first = open().await.unwrap();
+        let second = open().await.unwrap();
         (server, first, second)
     }
 

@@ -96,7 +96,8 @@ impl Shared {
 
 impl Broker {
     pub(crate) fn new(process: Process, stopping: WatchReceiver<bool>) -> Self {
-        let (connections, pools) = (process.settings.connections, process.settings.batch_limits.pools);
+        let connections = process.settings.connections;
+        let pools = process.settings.batch_limits.pools;
         let shared = Shared {
             unauthenticated_slots: FairPool::new(process.settings.unauthenticated_connections()),
             unauthenticated_peer_slots: FairPool::new(UNAUTHENTICATED_PEERS_MAX),

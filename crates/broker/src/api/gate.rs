@@ -179,7 +179,8 @@ impl RequestSession {
     }
 
     async fn wait_until_current(&self) -> Result<(), RequestError> {
-        let (registry, read_index) = (&self.node.registry, &self.node.read_index);
+        let registry = &self.node.registry;
+        let read_index = &self.node.read_index;
         let current = async {
             // Requests that were received together share one round, although a pipeline executes them in turn.
             if !self.position.is_some_and(|position| read_index.is_current_as_of(position.received)) {
@@ -352,7 +353,8 @@ impl RequestSession {
 
     /// Checks a run of encoded commands from the pipeline `id`, and batches them in order as capacity allows.
     pub(crate) async fn admit_run(&self, id: SessionId, run: &[Bytes]) -> Result<(), SubmitError> {
-        let (mut rest, mut is_current) = (run, false);
+        let mut rest = run;
+        let mut is_current = false;
         while let Some(denial) = self.admit_allowed(id, &mut rest, is_current).await? {
             if matches!(denial, ErrorCode::PermissionDenied { .. }) && !std::mem::replace(&mut is_current, true) {
                 // Without a leader the pipeline is about to be closed, and its client will retry elsewhere.
@@ -379,7 +381,8 @@ impl RequestSession {
         self.wait_for_reader(id).await;
         let mut checker = self.checker(is_current).map_err(|reason| self.close_revoked(id, reason))?;
         // Decode outside the registry's lock. The commands before an invalid one are still submitted.
-        let (mut commands, all) = (Vec::with_capacity(run.len()), *run);
+        let mut commands = Vec::with_capacity(run.len());
+        let all = *run;
         let checked = all.iter().try_for_each(|encoded| {
             let command = self.check_encoded(&mut checker, encoded.as_ref())?;
             if let Some(action) = describe_administration(&command)
@@ -476,7 +479,8 @@ impl RequestSession {
                 | Command::SendBatch { producer, sequence, confirmed, .. }),
                 denial,
             ) => {
-                let (count, mut rejection) = (send_count(command), SendRejection::PermissionDenied);
+                let count = send_count(command);
+                let mut rejection = SendRejection::PermissionDenied;
                 match denial {
                     ErrorCode::PermissionDenied { user, permission } => {
                         reply(Reply::SendDenied { producer, first: sequence, count, user, permission })
@@ -543,7 +547,8 @@ impl RequestSession {
 
     /// Counts a command of the pipeline `id` against the rate, as far as that has not paid for it before.
     fn try_send_on(&self, id: SessionId, rate: u64, command: &Command<'_>, bytes: usize) -> Result<(), Duration> {
-        let (registry, rated) = (&self.node.registry, self.rated_messages(command, bytes));
+        let registry = &self.node.registry;
+        let rated = self.rated_messages(command, bytes);
         if command.first_send().is_none() {
             return self.try_send(rate, rated);
         }
@@ -651,7 +656,9 @@ impl RequestSession {
     /// Batches commands under one lock, so that they are forwarded together, until the pending bytes exceed their
     /// limit. Returns how many it took, which is at least one.
     fn batch_commands(&self, id: SessionId, commands: &[EncodedCommand<'_>]) -> Result<usize, SubmitError> {
-        let (replica, metrics, author) = (&self.node.replica, self.metrics(), self.author());
+        let replica = &self.node.replica;
+        let metrics = self.metrics();
+        let author = self.author();
         // On a full disk, commands are judged one at a time and before the registry is locked, which charges each once.
         let (commands, is_rejected) = match commands {
             [(first, encoded), ..] if self.lacks_space() => {
@@ -664,7 +671,9 @@ impl RequestSession {
             return Err(SubmitError::Closed);
         }
         let pending_before = registry.batcher.bytes();
-        let (mut taken, mut replies, mut routed) = (0, 0, None);
+        let mut taken = 0;
+        let mut replies = 0;
+        let mut routed = None;
         for entry @ (command, encoded) in commands {
             taken += 1;
             if is_rejected {
@@ -741,7 +750,8 @@ mod tests {
     fn payload_and_header_limits_are_exact() {
         let headers = |bytes: usize| vec![(String::new(), "v".repeat(bytes - 4))];
         assert_eq!(command::encode_content(&headers(limits::HEADERS_BYTES_MAX), b"").len(), limits::HEADERS_BYTES_MAX);
-        let (payload_bytes, max) = (MAX_PAYLOAD, limits::HEADERS_BYTES_MAX);
+        let payload_bytes = MAX_PAYLOAD;
+        let max = limits::HEADERS_BYTES_MAX;
         assert_eq!(error_for(&Vec::new(), payload_bytes), None);
         assert_eq!(error_for(&headers(max), 0), None);
         assert_eq!(error_for(&headers(max), payload_bytes), None);
@@ -754,7 +764,9 @@ mod tests {
     fn every_content_of_a_run_is_checked() {
         let is_valid = |contents: &[&[u8]]| {
             let sizes = contents.iter().map(|content| content.len() as u32).collect();
-            let (producer, sequence, confirmed) = (Id(1), Sequence(1), Sequence(0));
+            let producer = Id(1);
+            let sequence = Sequence(1);
+            let confirmed = Sequence(0);
             let header =
                 frame::encode(&Command::plain_run(producer, sequence, confirmed, Target::Client("bob"), sizes));
             validate_encoded(&[&header[..], &contents.concat()].concat(), "a", MAX_PAYLOAD).is_ok()

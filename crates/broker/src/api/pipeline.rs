@@ -103,7 +103,8 @@ impl Caller {
         }
         let received = Mutex::new(node.read_index.mark());
         let revocation = self.is_revocable().then(|| {
-            let (caller, registry) = (self.clone(), node.registry.clone());
+            let caller = self.clone();
+            let registry = node.registry.clone();
             AbortOnDrop(runtime::spawn(async move {
                 let error_code = caller.revoked().await;
                 registry.end_session(id, Reply::Rejected { request_id: None, error_code });
@@ -240,7 +241,8 @@ impl Pipeline {
     /// Lets the server that holds the connection of `client` finish what it has received from that. Call it before taking
     /// over the client's session. It returns within a second.
     pub async fn prepare_takeover(&self, client: &str) {
-        let (node, takeovers) = (&self.session.node, &self.session.broker().0.process.takeovers);
+        let node = &self.session.node;
+        let takeovers = &self.session.broker().0.process.takeovers;
         takeovers.prepare(&node.replica, &node.registry, self.session.namespace(), client).await;
     }
 
@@ -274,7 +276,8 @@ impl Pipeline {
     ///
     /// Call it whenever the connection can take more. Once it returns no events, wait with [`Self::woken`].
     pub fn take_events(&self) -> EventBatch<'_> {
-        let (node, caller) = (&self.session.node, &self.session.caller);
+        let node = &self.session.node;
+        let caller = &self.session.caller;
         match caller.is_revocable() && caller.standing(Some(node)).is_err() {
             true => self.take_replies(),
             false => self.batch(node.dispatcher.collect(self.id)),

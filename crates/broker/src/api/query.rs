@@ -320,8 +320,10 @@ impl RequestSession {
 
     /// Answers a query from the local state, and loads its messages.
     async fn answer(&self, query: &Query) -> Result<QueryResult, RequestError> {
-        let (replica, registry) = (&self.node.replica, &self.node.registry);
-        let (mut reply_permit, (max_messages, mut max_bytes)) = (None, self.response_limits());
+        let replica = &self.node.replica;
+        let registry = &self.node.registry;
+        let mut reply_permit = None;
+        let (max_messages, mut max_bytes) = self.response_limits();
         let mut limited = with_message_limit(query, max_messages);
         // A client describes an inbox in order to deregister it, which must not wait for memory.
         if self.position.is_some() && !matches!(query, Query::Inbox(_)) {
@@ -331,7 +333,8 @@ impl RequestSession {
                 self.metrics().hit(Limit::Outbox);
                 RequestError::Busy
             })?);
-            (limited, max_bytes) = (query.clone(), replica.settings.batch_limits.response_bytes);
+            limited = query.clone();
+            max_bytes = replica.settings.batch_limits.response_bytes;
             if let Query::Clients { limit, .. } | Query::Topics { limit, .. } | Query::Subscribers { limit, .. } =
                 &mut limited
             {
@@ -371,7 +374,8 @@ impl RequestSession {
         }
         while !self.is_expired() {
             // Ages are for display, but only a lower bound on the time may decide that a message has expired.
-            let (now, estimate) = (replica.clock.recent_time(), replica.estimated_time());
+            let now = replica.clock.recent_time();
+            let estimate = replica.estimated_time();
             let answered = match query {
                 // These deliver messages and results, and examine only what they return, so they do not wait for a turn.
                 Query::Read { .. } | Query::Job { .. } => {

@@ -55,7 +55,8 @@ impl Server {
         TestRuntime::install(1);
         let address = ServerAddress { name: name("a"), address: "127.0.0.1:1".to_owned() };
         let mut settings = Settings::new(name("a"), address.address.clone(), vec![address]);
-        (settings.disk_reserve_bytes, settings.auth) = (0, auth);
+        settings.disk_reserve_bytes = 0;
+        settings.auth = auth;
         let host = Host { network: Arc::new(RealNetwork), disk: Some(Arc::new(FaultDisk::new())), object_store: None };
         let (broker, supervisor) = Broker::open(settings, host).await.unwrap();
         let running = runtime::spawn(async { supervisor.run(std::future::pending(), async {}).await.unwrap() });
@@ -99,7 +100,11 @@ impl Server {
     async fn consume(&self, connection: u32) -> (Pipeline, ConsumerId) {
         let pipeline = self.caller.open_pipeline(None).unwrap();
         pipeline.take_events();
-        let (queue, server, resumes, lease_ms, reports_starts) = ("jobs", "a", None, None, true);
+        let queue = "jobs";
+        let server = "a";
+        let resumes = None;
+        let lease_ms = None;
+        let reports_starts = true;
         let consume = Command::Attach(Attach {
             resumes,
             connection,
@@ -213,7 +218,8 @@ async fn waiting_receive_fails_when_its_queue_is_deleted() {
 
 #[tokio::test(start_paused = true)]
 async fn waiting_peek_reports_an_ended_registration_only_if_it_named_one() {
-    let (server, bob) = (Server::start().await, name("bob"));
+    let server = Server::start().await;
+    let bob = name("bob");
     for (is_named, expected) in [(true, ErrorCode::RegistrationEnded), (false, ErrorCode::NotRegistered)] {
         let session = server.session();
         let (client, _) = session.ensure_registered(&bob, None).await.unwrap();
@@ -237,7 +243,8 @@ async fn ack_and_send_with_a_key_takes_effect_once() {
     let mut send = message(Recipients::AckAndSend(Arc::new(operation)), "b");
     send.options.idempotency_key = Some(1);
     let placement = Placement::In { inboxes: 1, full: 0 };
-    let (first, second) = (server.send(send.clone()).await, server.send(send).await);
+    let first = server.send(send.clone()).await;
+    let second = server.send(send).await;
     let expected = [false, true].map(|duplicate| Sent { placement, duplicate, message: first.message });
     assert_eq!([first, second], expected);
     let settled = server.session().settle(consumer, vec![(Tag(1).into(), Settlement::Ack)]).await.unwrap();
@@ -286,7 +293,8 @@ async fn read_from_the_latest_offset_waits_for_the_next_publish() {
 #[tokio::test(start_paused = true)]
 async fn pooled_producer_is_replaced_and_closed_after_a_failed_send() {
     let server = Server::start().await;
-    let (session, bob) = (server.session(), name("bob"));
+    let session = server.session();
+    let bob = name("bob");
     let message = OutgoingMessage::plain(&bob, &Bytes::from_static(b"\0"));
     let send = async || session.send_pooled(&bob, &message).await.map(drop);
     let rejected = Err(RequestError::Rejected(ErrorCode::NotRegistered));

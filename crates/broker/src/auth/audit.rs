@@ -64,7 +64,9 @@ pub(super) fn login_name(state: &StateMachine, namespace: NamespaceId, user: &st
 macro_rules! record {
     ($event:literal, $who:expr, $($rest:tt)*) => {{
         let Who { user, namespace, remote } = $who;
-        let (user, namespace, remote) = (user.as_deref(), namespace.as_deref(), remote.as_str());
+        let user = user.as_deref();
+        let namespace = namespace.as_deref();
+        let remote = remote.as_str();
         tracing::info!(target: AUDIT_TARGET, event = $event, user, namespace, remote, $($rest)*);
     }};
 }
@@ -87,8 +89,10 @@ impl Audit {
             Proof::Password { generation } => (None, generation),
             Proof::Certificate | Proof::Jwt => (None, 0),
         };
-        let (method, subject) = (method.name(), &login.subject);
-        let (namespace, number) = (subject.namespace.0.to_le_bytes(), number.to_le_bytes());
+        let method = method.name();
+        let subject = &login.subject;
+        let namespace = subject.namespace.0.to_le_bytes();
+        let number = number.to_le_bytes();
         let key = key_of(&[&source.0, method.as_bytes(), &namespace, subject.name.as_bytes(), &number]);
         let is_new = self.logins.lock().take(&key, runtime::now());
         if is_new {

@@ -16,7 +16,8 @@ const MOSQUITTO_DIGEST_BYTES: usize = 64;
 
 /// Returns a random password of 24 characters and its hash. With 144 random bits it cannot be guessed, so the hash is a fast one.
 pub fn generate_password() -> (Secret, String) {
-    let (random, salt): ([u8; 18], [u8; 12]) = (runtime::rng().random(), runtime::rng().random());
+    let random: [u8; 18] = runtime::rng().random();
+    let salt: [u8; 12] = runtime::rng().random();
     // A command line would take a leading hyphen for an option.
     let password = Secret::new(URL_SAFE_NO_PAD.encode(random).replace('-', "+"));
     let hash = format!("$6${}${}", STANDARD.encode(salt), STANDARD.encode(sha512(password.as_bytes(), &salt)));

@@ -31,7 +31,8 @@ impl Default for IncidentLog {
 impl IncidentLog {
     /// Whether the rates allow a line. `key` tells apart the lines from one address.
     fn admits(&self, kind: &str, remote: &str, key: &[u8]) -> bool {
-        let (own, now) = (key_of(&[kind.as_bytes(), &Source::of(remote).0, key]), runtime::now());
+        let own = key_of(&[kind.as_bytes(), &Source::of(remote).0, key]);
+        let now = runtime::now();
         self.clients.lock().take(&own, now) && self.kinds.lock().take(&key_of(&[kind.as_bytes()]), now)
     }
 
@@ -59,7 +60,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn flood_from_one_client_is_counted_and_does_not_hide_others() {
-        let (log, metrics) = (IncidentLog::default(), MqttMetrics::default());
+        let log = IncidentLog::default();
+        let metrics = MqttMetrics::default();
         let record = |client: &str| log.record(&metrics, Incident::TakenOver, client, "192.0.2.1:1", "a twin");
         (0..1000).for_each(|_| record("twin"));
         record("other");

@@ -170,8 +170,8 @@ impl Authenticator {
                 "a server's certificate does not identify a user; give a token or a client certificate".to_owned(),
             ))),
             (None, Some(certificate)) => {
-                let (issued_at, expires_at) =
-                    (Timestamp(certificate.issued_at_ms), Timestamp(certificate.expires_at_ms));
+                let issued_at = Timestamp(certificate.issued_at_ms);
+                let expires_at = Timestamp(certificate.expires_at_ms);
                 let node = node?;
                 let user = match imported_admin(&certificate.common_name) {
                     // A listener's CA issues the certificates of devices, so it never speaks for the administrator.
@@ -242,7 +242,8 @@ pub(crate) async fn catch_up(node: &Node) -> Result<(), RequestError> {
 /// does that, but a user who only reads sends none. Without a leader, its next login tries again.
 pub(crate) async fn renew_claims(node: &Node, actor: &Actor) {
     if node.replica.store.state_machine.lock().has_outdated_claims(actor) {
-        let (author, command) = (Author::new(actor), Operation::ReadClock.command(new_request_id()));
+        let author = Author::new(actor);
+        let command = Operation::ReadClock.command(new_request_id());
         _ = wait_for_leader(node, async { _ = node.registry.propose(&author, &command).response().await }).await;
     }
 }

@@ -161,7 +161,9 @@ impl Passwords {
         if !(PASSWORD_BYTES_MIN..=PASSWORD_BYTES_MAX).contains(&password.expose().len()) {
             return Err(invalid(format!("a password must have {PASSWORD_BYTES_MIN} to {PASSWORD_BYTES_MAX} bytes")));
         }
-        let (cost, password, salt) = (self.cost, password.clone(), new_salt());
+        let cost = self.cost;
+        let password = password.clone();
+        let salt = new_salt();
         let hashed = self.workers.acquire(false).await?.run(move || hash(cost, &password, &salt)).await;
         hashed.map_err(|error| invalid(format!("cannot hash the password: {error}")))
     }
@@ -230,7 +232,9 @@ impl Passwords {
         }
         let mut guess = Guess { history: &self.history, attempt, password, is_right: None };
         let (stored_hash, login) = stored().unzip();
-        let (cost, given, proof) = (self.cost, password.clone(), login.as_ref().map(|login| login.proof));
+        let cost = self.cost;
+        let given = password.clone();
+        let proof = login.as_ref().map(|login| login.proof);
         guess.is_right = Some(worker.run(move || is_right(cost, &given, stored_hash.as_deref())).await);
         let login = login.filter(|_| guess.is_right == Some(true));
         // Count a failure before the next login gets the worker.
@@ -353,7 +357,8 @@ mod tests {
 
     #[tokio::test]
     async fn hashes_are_salted_argon2id_and_lengths_are_checked() {
-        let (passwords, password) = (passwords(), Secret::new(RIGHT));
+        let passwords = passwords();
+        let password = Secret::new(RIGHT);
         let hash = passwords.hash(&password).await.unwrap();
         assert!(hash.starts_with("$argon2id$v=19$") && hash != passwords.hash(&password).await.unwrap());
         assert!(is_right(PasswordCost::default(), &password, Some(&hash)), "a hash keeps its own cost");
@@ -365,7 +370,8 @@ mod tests {
 
     #[tokio::test]
     async fn verified_password_needs_no_worker_or_leader_until_it_changes() {
-        let (passwords, password) = (passwords(), Secret::new(RIGHT));
+        let passwords = passwords();
+        let password = Secret::new(RIGHT);
         check(&passwords, RIGHT, "h:1").await.unwrap();
         let worker = passwords.workers.acquire(false).await.unwrap();
         let cached = passwords.check(|| stored(RIGHT, 1), pending(), from("h:2"), &password).now_or_never();
@@ -382,7 +388,8 @@ mod tests {
 
     #[tokio::test]
     async fn fleet_with_fast_hashes_needs_no_worker_or_leader_and_lets_other_tasks_run() {
-        let (passwords, password) = (passwords(), Secret::new("1234"));
+        let passwords = passwords();
+        let password = Secret::new("1234");
         let _worker = passwords.workers.acquire(false).await.unwrap();
         let log_in =
             |n: usize| passwords.check(imported, pending(), Attempt::new(&n.to_string(), Source::of("h:1")), &password);
@@ -405,7 +412,8 @@ mod tests {
 
     #[tokio::test]
     async fn without_a_leader_a_password_is_right_or_unknown() {
-        let (passwords, unavailable) = (passwords(), RequestError::Unavailable(ErrorCode::NoLeader));
+        let passwords = passwords();
+        let unavailable = RequestError::Unavailable(ErrorCode::NoLeader);
         let check = async |password| {
             let no_leader = ready(Err(unavailable.clone()));
             passwords.check(|| stored(RIGHT, 1), no_leader, from("h:1"), &Secret::new(password)).await
@@ -416,7 +424,8 @@ mod tests {
 
     #[tokio::test]
     async fn stale_server_throttles_guesses_but_not_retries() {
-        let (passwords, unavailable) = (passwords(), RequestError::Unavailable(ErrorCode::NoLeader));
+        let passwords = passwords();
+        let unavailable = RequestError::Unavailable(ErrorCode::NoLeader);
         let check = async |password: &str| {
             passwords.check(|| None, ready(Err(unavailable.clone())), from("h:1"), &Secret::new(password)).await
         };
@@ -429,10 +438,12 @@ mod tests {
 
     #[tokio::test]
     async fn stale_server_that_has_cached_the_old_password_does_not_throttle_the_new_one() {
-        let (passwords, unavailable) = (passwords(), RequestError::Unavailable(ErrorCode::NoLeader));
+        let passwords = passwords();
+        let unavailable = RequestError::Unavailable(ErrorCode::NoLeader);
         check(&passwords, RIGHT, "h:1").await.unwrap();
         for _ in 0..20 {
-            let (no_leader, new) = (ready(Err(unavailable.clone())), Secret::new("another one"));
+            let no_leader = ready(Err(unavailable.clone()));
+            let new = Secret::new("another one");
             let result = passwords.check(|| stored(RIGHT, 1), no_leader, from("h:1"), &new).await;
             assert_eq!(result, Err(unavailable.clone()));
         }
@@ -452,7 +463,8 @@ mod tests {
 
     #[tokio::test]
     async fn repeated_wrong_passwords_count_once_and_cost_no_hash() {
-        let (passwords, wrong) = (passwords(), Err(rejected(AuthFailure::WrongPassword)));
+        let passwords = passwords();
+        let wrong = Err(rejected(AuthFailure::WrongPassword));
         for _ in 0..20 {
             assert_eq!(check(&passwords, "the old password", "h:1").await, wrong);
             assert_eq!(check(&passwords, "an older one", "h:2").await, wrong);

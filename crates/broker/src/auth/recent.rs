@@ -56,7 +56,8 @@ mod tests {
     #[test]
     fn keeps_the_newest_entries_in_bounded_memory() {
         let key = |number: usize| key_of(&[&number.to_le_bytes()]);
-        let (mut table, count) = (Recent::default(), 3 * ENTRIES_KEPT + 5);
+        let mut table = Recent::default();
+        let count = 3 * ENTRIES_KEPT + 5;
         (0..count).for_each(|number| table.insert(key(number), number));
         assert!((count - ENTRIES_KEPT..count).all(|number| table.get(&key(number)) == Some(&number)));
         assert!(table.new.len() + table.old.len() <= 2 * ENTRIES_KEPT);

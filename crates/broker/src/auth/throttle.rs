@@ -161,7 +161,8 @@ mod tests {
 
     #[test]
     fn one_address_cannot_lock_a_user_out_elsewhere() {
-        let (mut throttle, now) = (Throttle::default(), restante_runtime::now());
+        let mut throttle = Throttle::default();
+        let now = restante_runtime::now();
         assert_eq!(guess(&mut throttle, attempt("alice", 1), now), PER_PAIR.burst);
         assert_eq!(throttle.delay(&attempt("default/alice", 1), true, now), PER_PAIR.interval);
         for round in 1..100 {
@@ -173,14 +174,16 @@ mod tests {
 
     #[test]
     fn many_addresses_share_the_budget_of_a_user_except_familiar_ones() {
-        let (mut throttle, now) = (Throttle::default(), restante_runtime::now());
+        let mut throttle = Throttle::default();
+        let now = restante_runtime::now();
         assert_eq!((1..100).map(|host| guess(&mut throttle, attempt("alice", host), now)).sum::<u32>(), PER_USER.burst);
         assert!(throttle.delay(&attempt("alice", 200), true, now).is_zero());
     }
 
     #[test]
     fn address_with_many_failures_gets_one_attempt_per_user() {
-        let (mut throttle, now) = (Throttle::default(), restante_runtime::now());
+        let mut throttle = Throttle::default();
+        let now = restante_runtime::now();
         for user in 0..PER_SOURCE.burst / PER_PAIR.burst {
             guess(&mut throttle, attempt(&user.to_string(), 1), now);
         }

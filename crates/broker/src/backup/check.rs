@@ -91,7 +91,9 @@ pub(super) struct PartReader<'a> {
 impl<'a> PartReader<'a> {
     /// Reads and verifies the header.
     pub fn new(file: &'a dyn File) -> Result<Self, InvalidBackup> {
-        let (length, mut at, mut parser) = (file.len()?, 0, Parser::default());
+        let length = file.len()?;
+        let mut at = 0;
+        let mut parser = Parser::default();
         loop {
             match parser.next_part()? {
                 Some(Part::Header(_)) => return Ok(Self { file, length, at, parser, summary: None }),

@@ -197,7 +197,8 @@ impl OverlayFile {
         let end = offset + buffer.len() as u64;
         for (number, scratch_offset) in written.blocks.range(offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES)) {
             let start = number * BLOCK_BYTES;
-            let (from, to) = (offset.max(start), end.min(start + BLOCK_BYTES));
+            let from = offset.max(start);
+            let to = end.min(start + BLOCK_BYTES);
             let part = &mut buffer[(from - offset) as usize..(to - offset) as usize];
             self.scratch.file.read_at(scratch_offset + (from - start), part)?;
         }
@@ -256,7 +257,8 @@ impl File for OverlayFile {
         let end = offset + bytes.len() as u64;
         for number in offset / BLOCK_BYTES..end.div_ceil(BLOCK_BYTES) {
             let start = number * BLOCK_BYTES;
-            let (from, to) = (offset.max(start), end.min(start + BLOCK_BYTES));
+            let from = offset.max(start);
+            let to = end.min(start + BLOCK_BYTES);
             let mut block = [0; BLOCK_BYTES as usize];
             if to - from < BLOCK_BYTES {
                 self.read(&written, start, &mut block)?;
@@ -342,7 +344,8 @@ mod tests {
     #[test]
     fn unreadable_sector_affects_only_its_block() {
         let disk = FaultDisk::new();
-        let (file, scratch) = (disk.open("a", OpenMode::Create).unwrap(), disk.open("b", OpenMode::Create).unwrap());
+        let file = disk.open("a", OpenMode::Create).unwrap();
+        let scratch = disk.open("b", OpenMode::Create).unwrap();
         file.write_at(0, &[7; 20_000]).unwrap();
         let scratch = Scratch { disk: Arc::new(disk), file: scratch, end: AtomicU64::new(0) };
         let faulty = Arc::new(BadSectorFile { file, unreadable: 9216..9728 });
@@ -380,7 +383,8 @@ mod tests {
         let files = [("a", bytes(10_000)), ("log/b", bytes(4096)), ("log/c", bytes(1))];
         let files: BTreeMap<String, Vec<u8>> =
             files.into_iter().map(|(name, bytes)| (name.to_owned(), bytes)).collect();
-        let (original, scratch_disk) = (FaultDisk::with(&files), FaultDisk::new());
+        let original = FaultDisk::with(&files);
+        let scratch_disk = FaultDisk::new();
         let disk = CopyOnWriteDisk::new(Arc::new(original.clone()), Arc::new(scratch_disk.clone()), "scratch").unwrap();
         assert!(scratch_disk.files().is_empty(), "the scratch file is unlinked");
         let copy = FaultDisk::with(&files);
@@ -388,8 +392,11 @@ mod tests {
         let mut successes = 0;
         for step in 0..3000 {
             let names = ["a", "log/b", "log/c", "d", "log/e"];
-            let (name, to) = (names[rng.below(5) as usize], names[rng.below(5) as usize]);
-            let (offset, length, kind) = (rng.below(15_000), 1 + rng.below(9000), rng.below(12));
+            let name = names[rng.below(5) as usize];
+            let to = names[rng.below(5) as usize];
+            let offset = rng.below(15_000);
+            let length = 1 + rng.below(9000);
+            let kind = rng.below(12);
             let run = |disk: &dyn Disk| -> io::Result<(Vec<u8>, Vec<String>)> {
                 let mut read = Vec::new();
                 match kind {

@@ -121,7 +121,9 @@ fn aborted(reason: impl Into<String>) -> ErrorCode {
 /// Starts the export if the checkpoint covers `min_index`. Otherwise triggers a checkpoint and returns `None`.
 async fn open_export(replica: &Arc<Replica>, min_index: u64, is_urgent: bool) -> Result<Option<Export>, ErrorCode> {
     let checkpoint = replica.store.checkpoint.clone();
-    let (cluster, server, made_unix_ms) = (replica.me.cluster, replica.me.name.clone(), runtime::unix_millis());
+    let cluster = replica.me.cluster;
+    let server = replica.me.name.clone();
+    let made_unix_ms = runtime::unix_millis();
     let is_secured = replica.settings.auth.is_some();
     let opening = runtime::blocking(move || {
         let reader = checkpoint.snapshot()?;
@@ -167,7 +169,9 @@ impl Export {
             self.ready = self.encoder.take().map(Encoder::end).unwrap_or_default();
             return Ok(());
         }
-        let (reader, checkpoint, after) = (self.reader.clone(), self.checkpoint.clone(), self.after.take());
+        let reader = self.reader.clone();
+        let checkpoint = self.checkpoint.clone();
+        let after = self.after.take();
         let chunk_bytes = replica.settings.backup_chunk_bytes;
         let chunk = runtime::blocking(move || {
             let chunk = reader.chunk(after.as_deref(), chunk_bytes)?;

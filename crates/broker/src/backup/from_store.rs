@@ -82,15 +82,17 @@ pub async fn restore_point(
     // Authentication may have been turned on between the snapshot and the point.
     header.is_secured |= timeline.is_secured;
     runtime::blocking(move || {
-        let (checkpoint, state) = (rebuilt.checkpoint.clone(), rebuilt.state_machine.lock());
+        let checkpoint = rebuilt.checkpoint.clone();
+        let state = rebuilt.state_machine.lock();
         let utc = if state.stamp().utc == Timestamp::default() { snapshot.1.utc } else { state.stamp().utc };
         let totals = Totals { unflushed_bytes: 0, ..state.visible_totals() };
-        let (tiered_bytes, credentials, state_digest) =
-            (state.tiered_bytes(), state.credential_counts(), state.digest());
+        let tiered_bytes = state.tiered_bytes();
+        let credentials = state.credential_counts();
+        let state_digest = state.digest();
         drop(state);
         drop(rebuilt);
-        let (applied, digest) =
-            (index_after_restore(index)?, xxh3_128(&frame::encode(&(header.cluster, index, state_digest))));
+        let applied = index_after_restore(index)?;
+        let digest = xxh3_128(&frame::encode(&(header.cluster, index, state_digest)));
         rewrite_catalog(&checkpoint, applied)?;
         let new = finish(&guard, checkpoint, (&header, digest), applied, options)?;
         Ok(RestoredPoint { index, utc, new, totals, tiered_bytes, credentials, state_digest, missing_objects })

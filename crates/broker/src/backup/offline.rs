@@ -131,7 +131,8 @@ impl OfflineRecovery {
         file: Arc<dyn File>,
         mut progress: impl FnMut(u64),
     ) -> io::Result<()> {
-        let (checkpoint, is_secured) = (self.store.checkpoint.clone(), self.is_secured);
+        let checkpoint = self.store.checkpoint.clone();
+        let is_secured = self.is_secured;
         let read = runtime::blocking(move || {
             let reader = checkpoint.snapshot()?;
             let header = crate::backup::read_header(&reader, cluster, server, runtime::unix_millis(), is_secured)?;

@@ -57,7 +57,8 @@ impl Replay {
         })
         .await?;
         let loaded = async {
-            let (header, loading) = (write_snapshot(store, (name, parts), &checkpoint).await?, checkpoint.clone());
+            let header = write_snapshot(store, (name, parts), &checkpoint).await?;
+            let loading = checkpoint.clone();
             Ok((header, runtime::blocking(move || load(&loading)).await.map_err(RestoreError::Replay)?))
         };
         let damaged = |why: String| ObjectErrorKind::Damaged.of(&store.name_of(name), why);
@@ -96,7 +97,8 @@ impl Replay {
             let chain = stream::iter(covered_from(&timeline.log, after));
             chain.map(move |name| async move { (name, store.get_diagnosed(name).await) }).buffered(DOWNLOADS_MAX)
         };
-        let (mut downloads, mut is_done) = (download(timeline, self.reached), false);
+        let mut downloads = download(timeline, self.reached);
+        let mut is_done = false;
         while !is_done
             && self.reached < limit
             && let Some((name, entries)) = downloads.next().await

@@ -104,11 +104,11 @@ pub(super) fn finish(
     if pauses {
         checkpoint.flush(&pause_changes::<RestoreError>(|key| Ok(checkpoint.get(key)?))?, &meta_at(applied))?;
     }
-    let (restored_unix_ms, disk_error) =
-        (runtime::unix_millis(), |error: std::io::Error| RestoreError::Disk(error.into()));
+    let restored_unix_ms = runtime::unix_millis();
+    let disk_error = |error: std::io::Error| RestoreError::Disk(error.into());
     let state = load(&checkpoint).map_err(disk_error)?;
-    let (is_paused, overdue) =
-        (state.paused_at().is_some(), state.overdue(Timestamp(restored_unix_ms)).map_err(disk_error)?);
+    let is_paused = state.paused_at().is_some();
+    let overdue = state.overdue(Timestamp(restored_unix_ms)).map_err(disk_error)?;
     drop(state);
     checkpoint.close()?;
     let backup = if is_paused { !digest } else { digest };

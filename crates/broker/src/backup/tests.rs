@@ -48,7 +48,8 @@ fn run(
         formed_at: Some(Time(u64::MAX)),
     };
     let entry = encode_entry(Time(1000), &[Batch { header, frames: frames.freeze() }]);
-    let (mut answers, mut sent) = (Vec::new(), Vec::new());
+    let mut answers = Vec::new();
+    let mut sent = Vec::new();
     state
         .apply_entry(state.applied() + 1, &entry, &mut |effect| match effect {
             Effect::Responded { response: answer, .. } => answers.push(answer),
@@ -117,7 +118,8 @@ fn encode_parts(mut state: StateMachine) -> Vec<Bytes> {
     checkpoint.flush(&state.take_changes().unwrap(), &CheckpointMeta::default().encode()).unwrap();
     let reader = checkpoint.snapshot().unwrap();
     let (mut encoder, first) = Encoder::begin(&header(state.applied()));
-    let (mut parts, mut after) = (vec![first], None);
+    let mut parts = vec![first];
+    let mut after = None;
     loop {
         let chunk = reader.chunk(after.as_deref(), 150).unwrap();
         parts.push(encoder.chunk(&chunk));
@@ -142,7 +144,9 @@ fn check_bytes(bytes: &[u8]) -> Result<Contents, InvalidBackup> {
 #[test]
 fn check_reports_backup_contents() {
     let (state, _) = sample_state();
-    let (applied, digest, totals) = (state.applied(), state.digest(), state.totals());
+    let applied = state.applied();
+    let digest = state.digest();
+    let totals = state.totals();
     let parts = encode_parts(state);
     assert!(parts.len() > 4, "expected several chunks, got {} parts", parts.len());
     let contents = check_bytes(&parts.concat()).unwrap();
@@ -280,8 +284,10 @@ fn renewed_ids_keep_receipts_delayed_messages_and_subscriptions_connected() {
     let old_bob = old.registration(NamespaceId::DEFAULT, "bob").unwrap().registration;
     let options = SendOptions { receipt: true, ..SendOptions::default() };
     for (sequence, options) in [(4, options), (5, SendOptions { delay_ms: 1, ..SendOptions::default() })] {
-        let (producer, sequence, confirmed, to) =
-            (old_producer, Sequence(sequence), Sequence(0), Target::Client("bob"));
+        let producer = old_producer;
+        let sequence = Sequence(sequence);
+        let confirmed = Sequence(0);
+        let to = Target::Client("bob");
         run(&mut old, ORIGIN, &Command::SendWithOptions { producer, sequence, confirmed, to, options }, b"");
     }
     run(&mut old, ORIGIN, &samples::create_topic(6, "news"), b"");
@@ -300,7 +306,9 @@ fn renewed_ids_keep_receipts_delayed_messages_and_subscriptions_connected() {
     // With the first base, alice's new id is bob's old one.
     assert_eq!(renew(IdBase(1 << 16)).totals().backlog, 3);
     let base = IdBase(1 << 40);
-    let (mut state, bob, producer) = (renew(base), base.apply(old_bob), base.apply(old_producer));
+    let mut state = renew(base);
+    let bob = base.apply(old_bob);
+    let producer = base.apply(old_producer);
 
     assert_eq!(send(&mut state, ORIGIN, old_producer, 6, b""), Err(SendFailure::ProducerClosed));
     assert_eq!(send(&mut state, ORIGIN, producer, 2, b"message 2"), Ok(SendOutcome::Accepted(Offset(2))));
@@ -379,7 +387,9 @@ fn interrupted_restore_leaves_no_usable_directory() {
         let operations = u64::MAX - disk.faults(|faults| faults.crash_after.unwrap());
         (load(&Checkpoint::open(Arc::new(disk)).unwrap()).unwrap().digest(), operations)
     };
-    let (mut whole, mut half, mut nothing) = (0, 0, 0);
+    let mut whole = 0;
+    let mut half = 0;
+    let mut nothing = 0;
     for seed in 0..400 {
         TestRuntime::install(seed);
         let mut rng = SplitMix64(seed);
@@ -426,7 +436,8 @@ fn restore_into_several_directories_is_repeated_wherever_it_failed() {
         restore_with(&*backup, disks, RestoreOptions { pauses: true, ..RestoreOptions::default() })
     };
     for after in 0.. {
-        let (disks, mut rng) = ([FaultDisk::new(), FaultDisk::new()], SplitMix64(after));
+        let disks = [FaultDisk::new(), FaultDisk::new()];
+        let mut rng = SplitMix64(after);
         disks[1].faults(|faults| faults.crash_after = Some(after));
         let is_done = restore_to(&disks).is_ok();
         let disks = disks.map(|disk| disk.crash(&mut rng));

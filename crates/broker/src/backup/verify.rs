@@ -52,8 +52,10 @@ pub async fn verify(
 ) -> Result<Verified, RestoreError> {
     let mut timeline = Timeline::load(store).await?;
     let guard = Arc::new(runtime::blocking(move || RestoreGuard::begin(vec![scratch])).await?);
-    let (names, end) = (Vec::from_iter(timeline.snapshots.keys().copied()), timeline.end());
-    let (mut unusable, unusable_end) = (std::mem::take(&mut timeline.unusable), timeline.unusable_end);
+    let names = Vec::from_iter(timeline.snapshots.keys().copied());
+    let end = timeline.end();
+    let mut unusable = std::mem::take(&mut timeline.unusable);
+    let unusable_end = timeline.unusable_end;
     let mut verifier = Verifier {
         store,
         timeline,
@@ -115,7 +117,9 @@ impl Verifier<'_> {
         progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<bool, RestoreError> {
         let digest_of = |replay: &Replay| replay.state.state_machine.lock().digest();
-        let ((start, start_digest), (end, expected)) = ((replay.reached, digest_of(&replay)), self.next);
+        let start = replay.reached;
+        let start_digest = digest_of(&replay);
+        let (end, expected) = self.next;
         let mut needed = BTreeSet::new();
         let mut visit = |replay: &Replay| {
             progress(replay.reached);
@@ -123,7 +127,9 @@ impl Verifier<'_> {
         };
         visit(&replay)?;
         replay.advance(self.store, &mut self.timeline, RestorePoint::Index(end), &mut visit).await?;
-        let (index, digest, checkpoint) = (replay.reached, digest_of(&replay), replay.state.checkpoint.clone());
+        let index = replay.reached;
+        let digest = digest_of(&replay);
+        let checkpoint = replay.state.checkpoint.clone();
         drop(replay);
         let subject = format!("the state at log index {index}, restored from the snapshot at {start},");
         self.found.digests_compared += 1;
@@ -169,7 +175,8 @@ impl Verifier<'_> {
 
 /// Reads all records of a checkpoint, and says why they do not form a state with `digest`, unless they do. Blocks.
 fn find_inconsistency(checkpoint: &Checkpoint, digest: u64) -> Result<Option<String>, RestoreError> {
-    let (reader, mut read) = (checkpoint.snapshot()?, Ok(()));
+    let reader = checkpoint.snapshot()?;
+    let mut read = Ok(());
     let records = reader.records(None)?.map_while(|record| record.map_err(|error| read = Err(error)).ok());
     let stored = StateMachine::verify(records).map(|state| state.digest());
     read?;

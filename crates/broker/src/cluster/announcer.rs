@@ -47,7 +47,8 @@ impl AddressAnnouncer {
             self.published_version = changes;
             publish_server_list(replica, registry);
         }
-        let (server, address) = (&replica.me.name, replica.settings.address());
+        let server = &replica.me.name;
+        let address = replica.settings.address();
         let zone = replica.settings.zone.as_deref();
         let (address_matches, zone_matches) = {
             let state = replica.store.state_machine.lock();
@@ -101,7 +102,8 @@ async fn announce(replica: Arc<Replica>) {
         is_secured: replica.settings.auth.is_some(),
     };
     let send = |other: ServerAddress| {
-        let (replica, probe) = (&replica, &probe);
+        let replica = &replica;
+        let probe = &probe;
         async move { call_peer(&replica.host, &replica.me.name, &other, probe, ANNOUNCE_INTERVAL).await }
     };
     futures::future::join_all(others.flat_map(|row| replica.addresses.candidates_of(&row.server)).map(send)).await;

@@ -101,7 +101,8 @@ impl Bootstrapper {
         if let Some(announced) = servers.iter().find(|server| server.name == *peer_name) {
             note_address(self, announced);
         }
-        let (disk, servers) = (state.disk, self.settings.servers());
+        let disk = state.disk;
+        let servers = self.settings.servers();
         if servers.iter().any(|server| server.name == *peer_name) {
             self.probing_disks.lock().insert(peer_name.clone(), *peer_disk);
         }
@@ -146,7 +147,8 @@ pub(crate) async fn find_identity(
             server.known_servers.lock().iter().filter(|known| !others.contains(known)).cloned().collect();
         others.extend(known);
         let probe = Bootstrap::Probe { disk, servers: servers.clone(), is_secured: server.settings.auth.is_some() };
-        let (probe, servers) = (&probe, &servers);
+        let probe = &probe;
+        let servers = &servers;
         let probes = others.iter().enumerate().map(|(at, other)| async move {
             let answer = call_peer(&server.host, name, other, probe, server.settings.request_timeout()).await;
             if at < configured && answer.is_ok() && !servers.contains(other) {
@@ -481,7 +483,8 @@ mod tests {
         backup: Option<u128>,
         answers: Vec<io::Result<BootstrapReply>>,
     ) -> (Decision, Vec<String>) {
-        let (servers, name) = (servers(), Name::new(name).unwrap());
+        let servers = servers();
+        let name = Name::new(name).unwrap();
         let others: Vec<_> = servers.iter().filter(|s| s.name != name).collect();
         let answers: Vec<_> = others.into_iter().zip(answers).collect();
         let mut problems = Vec::new();
@@ -550,7 +553,8 @@ mod tests {
         let bootstrap_record =
             Some(BootstrapRecord { members, settings: Default::default(), created_at: Default::default() });
         let me = BootstrapState { disk: 17, quarantined: true, bootstrap_record, ..BootstrapState::default() };
-        let (name, servers) = (Name::new("a").unwrap(), servers());
+        let name = Name::new("a").unwrap();
+        let servers = servers();
         let others = || servers.iter().filter(|s| s.name != name);
         let decide = |answers: Vec<io::Result<BootstrapReply>>| {
             decide(&name, &me, &servers, &others().zip(answers).collect::<Vec<_>>(), 0, &mut Vec::new())

@@ -22,7 +22,8 @@ impl FeatureLevelDriver {
             let metrics = metrics.borrow_watched();
             metrics.membership_config.membership().nodes().map(|(id, _)| *id).collect::<Vec<_>>()
         });
-        let (me, supported) = (replica.me.replica_id, replica.settings.max_feature_level);
+        let me = replica.me.replica_id;
+        let supported = replica.settings.max_feature_level;
         let command = next_command(&replica.store.state_machine.lock(), me, supported, raft_members.as_deref());
         if let Some(command) = command {
             registry.propose_unless_pending(&mut self.last_batch, &command);
@@ -56,14 +57,17 @@ mod tests {
 
     #[test]
     fn leader_raises_the_level_after_the_last_upgrade() {
-        let (old, new) = (FeatureLevel::INITIAL, FeatureLevel(2));
+        let old = FeatureLevel::INITIAL;
+        let new = FeatureLevel(2);
         let mut state = StateMachine::new();
         state.bootstrap((1..).zip(["a", "b"]).map(|(id, name)| (id, Name::new(name).unwrap(), name.to_owned())), None);
         for replica_id in [1, 2] {
             assert_eq!(next_command(&state, 2, old, Some(&[1, 2])), None, "an old server has nothing to declare");
             let mut frames = BytesMut::new();
             next_command(&state, replica_id, new, None).expect("a declaration").put(&mut frames, b"");
-            let (scope, origin, bytes) = (Scope::DEFAULT, Origin { replica_id, boot: 1 }, frames.len() as u32);
+            let scope = Scope::DEFAULT;
+            let origin = Origin { replica_id, boot: 1 };
+            let bytes = frames.len() as u32;
             let header =
                 BatchHeader { scope, origin, sequence: 1, bytes, commands: 1, formed_at: Some(Time(u64::MAX)) };
             let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);

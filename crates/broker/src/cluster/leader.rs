@@ -77,7 +77,8 @@ fn check_removal(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
     }
     let metrics = replica.raft.metrics().borrow_watched().clone();
     let membership = metrics.membership_config.membership();
-    let (mut voters, mut reachable) = (0, 0);
+    let mut voters = 0;
+    let mut reachable = 0;
     // Count every voter, including lost disks that are not yet replaced.
     for id in membership.voter_ids().filter(|id| membership.get_node(id).is_some_and(|m| m.name != *server)) {
         voters += 1;
@@ -90,7 +91,8 @@ fn check_removal(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
         row.server.name != *server && is_caught_up && !has_old_vote
     };
     if voters < membership.voter_ids().count() as u64 && replica.servers().iter().any(is_spare) {
-        (voters, reachable) = (voters + 1, reachable + 1);
+        voters += 1;
+        reachable += 1;
     }
     if reachable > voters / 2 { Ok(()) } else { Err(ErrorCode::WouldLoseQuorum { voters, reachable }) }
 }

@@ -116,7 +116,8 @@ struct MembershipView {
 
 /// Builds the view. Returns `None` unless this server is an established leader.
 fn current_view(replica: &Replica) -> Option<MembershipView> {
-    let (verdict, leader) = (replica.verdict(), replica.me.replica_id);
+    let verdict = replica.verdict();
+    let leader = replica.me.replica_id;
     if !replica.raft.is_leader() || verdict.leader != Some(leader) {
         return None;
     }

@@ -80,7 +80,8 @@ pub(crate) async fn reassign_clients(replica: Arc<Replica>, registry: Arc<Sessio
 
 /// The servers that do not satisfy `is_lost`. Returns `None` unless this server is a working leader.
 fn servers_without(replica: &Replica, is_lost: fn(&PeerVerdict) -> bool) -> Option<BTreeSet<Name>> {
-    let (verdict, stored) = (replica.verdict(), replica.membership());
+    let verdict = replica.verdict();
+    let stored = replica.membership();
     let up = stored.membership().nodes().filter(|(id, _)| !verdict.peers.get(id).is_some_and(is_lost));
     let is_working = verdict.leader == Some(replica.me.replica_id) && verdict.suspicion().is_none();
     is_working.then(|| up.map(|(_, member)| member.name.clone()).collect())

@@ -46,7 +46,8 @@ impl Takeovers {
     async fn request(&self, replica: &Replica, server: &Name, inbox: RegistrationId) -> Option<()> {
         let _permit = self.0.acquire().await.ok()?;
         let id = replica.store.state_machine.lock().server(server)?.replica_id?;
-        let (member, hello) = (replica.member(id)?, replica.me.hello(id, Purpose::FinishInput));
+        let member = replica.member(id)?;
+        let hello = replica.me.hello(id, Purpose::FinishInput);
         let mut link = replica.addresses.dial(&*replica.host.network, &member, &hello).await.ok()?;
         link.request(peer::FINISH_INPUT, &inbox, peer::FINISH_INPUT_REPLY).await.ok()
     }

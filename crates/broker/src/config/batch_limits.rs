@@ -95,7 +95,8 @@ impl Default for BatchLimits {
 impl BatchLimits {
     /// The defaults with all sizes except those of the pools capped at `bytes`, and counts reduced in proportion.
     pub fn capped_at(bytes: usize) -> Self {
-        let (defaults, count) = (Self::default(), (bytes / 256).max(1));
+        let defaults = Self::default();
+        let count = (bytes / 256).max(1);
         Self {
             outbox_bytes: defaults.outbox_bytes.min(bytes),
             frame_messages: defaults.frame_messages.min(count),

@@ -129,7 +129,8 @@ impl JwtKeySet {
             return Err(JwtKeyError::SecretIsPem);
         }
         let key = DecodingKey::from_secret(secret).ok().filter(|_| secret.len() >= SECRET_BYTES_MIN);
-        let (key, algorithms) = (key.ok_or(JwtKeyError::ShortSecret)?, AlgorithmFamily::Hmac.algorithms().to_vec());
+        let key = key.ok_or(JwtKeyError::ShortSecret)?;
+        let algorithms = AlgorithmFamily::Hmac.algorithms().to_vec();
         Ok(Self::new(vec![VerifyingKey { id: None, algorithms, key }], secret))
     }
 

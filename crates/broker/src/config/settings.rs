@@ -496,7 +496,8 @@ mod tests {
         let mut settings = Settings::new(name, "a:1", cluster);
         let [us, ms] = [Duration::from_micros, Duration::from_millis];
         let mut is_rejected = |heartbeat, election_timeout| {
-            (settings.heartbeat, settings.election_timeout) = (heartbeat, election_timeout);
+            settings.heartbeat = heartbeat;
+            settings.election_timeout = election_timeout;
             matches!(settings.check(), Err(SettingsError::Timing { .. }))
         };
         assert!(!is_rejected(ms(1), (ms(2), ms(3))));

@@ -43,7 +43,8 @@ pub(super) struct Campaign {
 
 impl Campaign {
     pub fn new(step: &Step<'_>, verdict: &Verdict, is_first_step: bool, rng: &mut StdRng) -> Self {
-        let (view, vote) = (step.view, step.view.raft.vote);
+        let view = step.view;
+        let vote = step.view.raft.vote;
         let mut campaign = Self { vote, wait: Duration::ZERO, elections: 0, has_retried_early: false, awaited: None };
         // The followers of a restarted leader would only wait for it. In a new cluster, every server has its own vote.
         let is_unopposed = match vote.leader_id.voted_for == view.me {
@@ -86,7 +87,8 @@ impl Campaign {
         self.wait = self.wait.saturating_sub(step.elapsed);
         if !self.has_retried_early && leads_split_vote(step) {
             // If a rival has won after all, its first append arrives within this time.
-            (self.wait, self.has_retried_early) = (self.wait.min(RETRY_MIN + step.timing.round_trip / 2), true);
+            self.wait = self.wait.min(RETRY_MIN + step.timing.round_trip / 2);
+            self.has_retried_early = true;
         }
         self.wait.is_zero().then(|| {
             // A pre-vote disturbs no other server, so it is repeated without backoff.
@@ -123,7 +125,8 @@ fn is_leader_heard(step: &Step<'_>, verdict: &Verdict) -> bool {
 /// The delay before the first attempt. Followers notice a failure at the same moment, and would split the vote if they
 /// all campaigned then. A low rank only delays a server, because the better ones may lack entries.
 fn head_start_of_others(step: &Step<'_>, verdict: &Verdict) -> Duration {
-    let (view, timing) = (step.view, step.timing);
+    let view = step.view;
+    let timing = step.timing;
     let rank = |impairments: &Impairments| Duty::Lead.rank(impairments, verdict.is_quorum_full);
     // After a silence the statuses show the logs as they are, and a server that lacks entries may not be elected.
     let log = |status: Option<&PeerStatus>| {

@@ -60,7 +60,8 @@ impl Disk {
         self.idle = if view.is_writing || completed > 0 { Duration::ZERO } else { self.idle + elapsed };
         let is_fast = self.streak == 0 && pending < SYNC_TIME_MIN;
         if self.recovered.has_held(is_fast, RECOVERY_TIME, elapsed) || self.idle > self.usual * MEMORY_FACTOR {
-            (self.usual, self.streak) = (Duration::ZERO, 0);
+            self.usual = Duration::ZERO;
+            self.streak = 0;
         }
     }
 

@@ -73,8 +73,8 @@ impl LinkTimers {
         elapsed: Duration,
     ) -> Peer<'a> {
         let unheard = self.unheard.run(Some(peer.heard_at), elapsed);
-        let (is_heard, has_exited) =
-            (unheard < timing.answer, peer.refuses && unheard > STATUS_INTERVAL + timing.tick() / 2);
+        let is_heard = unheard < timing.answer;
+        let has_exited = peer.refuses && unheard > STATUS_INTERVAL + timing.tick() / 2;
         let unanswered = self.unanswered.run(Some(peer.answered_at), elapsed);
         let answers = peer.answered_at.is_some() && unanswered < timing.answer && !peer.refuses;
         self.pending_probe.take_if(|answered| *answered != peer.probes_answered || !answers);
@@ -86,8 +86,8 @@ impl LinkTimers {
         };
         let status = peer.status.as_deref().filter(|_| is_heard);
         let reverse = status.and_then(|status| status.condition.reaches.get(&me)).copied().unwrap_or_default();
-        let (serves, long_time) =
-            (status.is_some_and(|status| status.condition.serves), timing.answer + timing.outage());
+        let serves = status.is_some_and(|status| status.condition.serves);
+        let long_time = timing.answer + timing.outage();
         let is_down = !serves && unanswered >= if peer.refuses { timing.answer } else { long_time };
         let is_out_of_service = self.out_of_service.has_held(!serves && is_serving, timing.outage(), elapsed);
         Peer { status, reach, mutual_reach: reach.min(reverse), has_exited, is_down, is_out_of_service }
@@ -99,7 +99,8 @@ impl LinkTimers {
         let interval = if is_urgent { timing.hold() } else { ROUTINE_PROBE_INTERVAL };
         let is_due = self.since_probe.is_none_or(|time| time >= interval);
         if is_due {
-            (self.pending_probe, self.since_probe) = (Some(peer.probes_answered), Some(Duration::ZERO));
+            self.pending_probe = Some(peer.probes_answered);
+            self.since_probe = Some(Duration::ZERO);
             self.probing.run(self.pending_probe, Duration::ZERO);
         }
         is_due

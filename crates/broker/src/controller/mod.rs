@@ -156,7 +156,13 @@ impl Step<'_> {
 
 impl Controller {
     pub fn new(settings: &Settings, rng: StdRng) -> Self {
-        let (last_step, links, disk, term, campaign, penalty, service) = Default::default();
+        let last_step = Default::default();
+        let links = Default::default();
+        let disk = Default::default();
+        let term = Default::default();
+        let campaign = Default::default();
+        let penalty = Default::default();
+        let service = Default::default();
         Self {
             timing: Timing::new(settings),
             rng,
@@ -207,7 +213,8 @@ impl Controller {
         let reached = view.peers.iter().filter(|(id, _)| peers[id].reach > Reach::None && !view.is_non_voter(**id));
         self.timing.round_trip = reached.map(|(_, peer)| peer.round_trip()).max().unwrap_or_default();
         let write_time = self.disk.write_time(view, &self.timing, elapsed);
-        let (timing, is_disk_slow) = (self.timing, self.disk.is_slow());
+        let timing = self.timing;
+        let is_disk_slow = self.disk.is_slow();
         let mut step = Step { now, elapsed, view, timing, peers, write_time, is_disk_slow, is_disk_stalled: false };
         // Giving up a disk that no quorum can do without stops the cluster, so it gets longer to prove that it is only slow.
         let stall_timeout = timing.disk_stall * if step.is_quorum_slow() { 2 } else { 1 };
@@ -217,7 +224,8 @@ impl Controller {
     }
 
     fn follow_term(&mut self, step: &Step<'_>) {
-        let (number, leads) = (step.view.term(), step.view.raft.leads);
+        let number = step.view.term();
+        let leads = step.view.raft.leads;
         self.penalty.left = self.penalty.left.saturating_sub(step.elapsed);
         if (number, leads) != (self.term.number, self.term.office.is_some()) {
             let next = Term { number, office: leads.then(Office::default), ..Term::default() };
@@ -228,7 +236,8 @@ impl Controller {
     }
 
     fn judge(&mut self, step: &Step<'_>) -> Verdict {
-        let (view, raft) = (step.view, &step.view.raft);
+        let view = step.view;
+        let raft = &step.view.raft;
         let (leader, Judgement { suspicion, waited }) = match view.followed() {
             _ if raft.leads => (Some(view.me), self.term.as_leader.judge(step)),
             // After a restart, Raft still names the leader of the stored vote, which may be long gone.
@@ -241,7 +250,8 @@ impl Controller {
         let reported = view.leader.committed.max(step.leader_status().map_or(0, |status| status.committed));
         self.term.commits.record(is_commit_known.then_some(raft.committed.index.max(reported)), step);
 
-        let (impairments, is_quorum_full) = (self.impairments(step, has_leader), step.is_quorum_full());
+        let impairments = self.impairments(step, has_leader);
+        let is_quorum_full = step.is_quorum_full();
         let redirect = self.service.step(step, &impairments, is_quorum_full);
         let is_leader_stalled = step.leader_status().is_some_and(|status| status.condition.suspicion.is_some());
         let works = Duty::Serve.is_possible(&impairments) && !is_leader_stalled;
@@ -287,7 +297,8 @@ impl Controller {
     }
 
     fn impairments(&self, step: &Step<'_>, has_leader: bool) -> Impairments {
-        let (view, raft) = (step.view, &step.view.raft);
+        let view = step.view;
+        let raft = &step.view.raft;
         let is_behind = has_leader && !self.term.commits.is_caught_up(raft.applied, None, step);
         let has_quorum = step.reaches_quorum();
         let timed = [
@@ -308,7 +319,8 @@ impl Controller {
     }
 
     fn judge_peer(&self, step: &Step<'_>, id: ReplicaId) -> PeerVerdict {
-        let (peer, raft) = (step.peer(id), &step.view.raft);
+        let peer = step.peer(id);
+        let raft = &step.view.raft;
         let mut verdict = peer.verdict();
         verdict.impairments.extend((!step.view.is_voter(id)).then_some(Learner));
         if let Some((office, status)) = self.term.office.as_ref().zip(peer.status) {

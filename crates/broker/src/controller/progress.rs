@@ -71,9 +71,12 @@ pub(super) struct FollowerProgress {
 impl FollowerProgress {
     pub fn judge(&mut self, step: &Step<'_>) -> Judgement {
         let &Step { now, view, timing, elapsed, .. } = step;
-        let (signals, raft, status) = (&view.leader, &view.raft, step.leader_status());
+        let signals = &view.leader;
+        let raft = &view.raft;
+        let status = step.leader_status();
         if (raft.last_log, signals.partial_bytes) > self.furthest {
-            (self.furthest, self.advances) = ((raft.last_log, signals.partial_bytes), self.advances + 1);
+            self.furthest = (raft.last_log, signals.partial_bytes);
+            self.advances += 1;
         }
         // The leader is not to blame for the time in which this server cannot store more.
         let is_storing = view.is_writing || view.is_raft_blocked || signals.is_storing_snapshot;

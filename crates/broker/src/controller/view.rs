@@ -168,7 +168,8 @@ impl PeerVerdict {
 /// A server that has just started serves no clients, because its state may be arbitrarily stale.
 impl Default for Verdict {
     fn default() -> Self {
-        let (mut status, redirect) = (PeerStatus::default(), Some(Impairment::NoLeader));
+        let mut status = PeerStatus::default();
+        let redirect = Some(Impairment::NoLeader);
         status.condition.impairments.extend(redirect);
         Self {
             status,

@@ -192,9 +192,11 @@ pub(crate) fn into_contents(run: PendingRun) -> Option<(DeliveryRun, Bytes)> {
     if !run.sizes().any(|size| rest.split_off(..size as usize).is_some_and(headers::has_copy_keys)) {
         return Some((run, contents));
     }
-    let (mut rest, mut shown) = (&contents[..], Vec::with_capacity(contents.len()));
+    let mut rest = &contents[..];
+    let mut shown = Vec::with_capacity(contents.len());
     for size in std::iter::once(&mut run.first.content_bytes).chain(&mut run.rest) {
-        let (content, start) = (rest.split_off(..*size as usize).unwrap_or_default(), shown.len());
+        let content = rest.split_off(..*size as usize).unwrap_or_default();
+        let start = shown.len();
         let kept = Vec::from_iter(headers::pairs(content).filter(|(name, _)| *name != headers::COPY_KEY));
         shown.extend_from_slice(&frame::encode(&kept));
         shown.extend_from_slice(&content[headers::head(content).len()..]);

@@ -66,7 +66,8 @@ impl Fetcher {
         if !matches!(obtained, Err(ReadFailure::Permanent))
             && let Some(consumer) = registry.consumer_on(link, session)
         {
-            (consumer.fetching, consumer.reserved) = (false, obtained.ok().flatten());
+            consumer.fetching = false;
+            consumer.reserved = obtained.ok().flatten();
             registry.mark_ready(link.consumer);
         }
         if let Some(outbox) = registry.session(session) {
@@ -85,9 +86,11 @@ impl Fetcher {
         reserved: Permit,
     ) -> Result<(), ReadFailure> {
         let (Some(first), Some(last)) = (runs.first(), runs.last()) else { return Ok(()) };
-        let (key, start) = (link.consumer, position(link, first));
-        let (first, last, count) =
-            (first.deliveries.first.offset, last.deliveries.last_offset(), count_messages(&runs));
+        let key = link.consumer;
+        let start = position(link, first);
+        let first = first.deliveries.first.offset;
+        let last = last.deliveries.last_offset();
+        let count = count_messages(&runs);
         let Replica { store, clock, metrics, .. } = &*self.replica;
         let slot = self.read_slots.acquire().await;
         let loaded = self.loader.load(runs).await.map_err(|error| ReadFailure::record(store, &error));

@@ -129,12 +129,16 @@ pub(crate) fn position(link: ConsumerLink, run: &PendingRun) -> u64 {
 
 /// Tries to queue one frame of deliveries. Returns `None` if the consumer can receive nothing now.
 fn next_frame(source: &Source<'_>, registry: &mut RegistryState, key: Id, stats: &mut DeliveryStats) -> Option<Step> {
-    let (state, sizes) = (source.state, registry.session_limits());
+    let state = source.state;
+    let sizes = registry.session_limits();
     let consumer = registry.consumers.get_mut(&key).filter(|consumer| !consumer.fetching)?;
-    let (session, link, permit) = (consumer.session, consumer.link, consumer.reserved.take());
+    let session = consumer.session;
+    let link = consumer.link;
+    let permit = consumer.reserved.take();
     let fetch = |registry: &mut RegistryState, need| {
         let consumer = registry.consumers.get_mut(&key)?;
-        (consumer.fetching, consumer.has_lost_lease) = (true, false);
+        consumer.fetching = true;
+        consumer.has_lost_lease = false;
         Some(Step::Fetch(Fetch { session, link, need }))
     };
     let max_messages = match credit(state, key, consumer) {
@@ -202,7 +206,8 @@ fn next_frame(source: &Source<'_>, registry: &mut RegistryState, key: Id, stats:
     let in_memory = runs.iter_mut().map(source.try_load).take_while(|is_loaded| *is_loaded).count();
     let on_disk = runs.iter().take_while(|run| stored(run).is_some()).count();
     runs.truncate(in_memory.max(on_disk));
-    let (consumer, last) = (registry.consumers.get_mut(&key)?, runs.last()?);
+    let consumer = registry.consumers.get_mut(&key)?;
+    let last = runs.last()?;
     consumer.next = position(link, last) + last.deliveries.count() as u64;
     for run in runs.iter().filter(|run| run.wants_receipt) {
         consumer.note_receipt_requested(run.deliveries.first.offset);
@@ -270,7 +275,8 @@ mod tests {
         let sizes = BatchLimits { frame_bytes: 100, ..BatchLimits::default() };
         let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 1 << 20, usize::MAX, sizes);
         let (session, _) = registry.open_session(ClusterId(1), Author::SERVER).unwrap();
-        let (inbox, producer) = (Id::at(1, 0), Id::at(1, 1));
+        let inbox = Id::at(1, 0);
+        let producer = Id::at(1, 1);
         let mut frames = BytesMut::new();
         samples::register(1, "bob", "a").put(&mut frames, b"");
         samples::open_producer(2, "bob").put(&mut frames, b"");
@@ -300,13 +306,15 @@ mod tests {
         };
         let outboxes = registry.lock().outbox_pool.clone();
         let half = || outboxes.try_acquire(&Holder::default(), limits::OUTBOXES_BYTES_MAX / 2);
-        let (granted, _rest) = (half(), half());
+        let granted = half();
+        let _rest = half();
         let pulled = pull(&source, &mut registry.lock(), session);
         assert!(matches!(pulled.fetches[..], [Fetch { need: Need::Capacity(_, 101), .. }]));
         {
             let mut registry = registry.lock();
             let consumer = registry.consumers.get_mut(&inbox).unwrap();
-            (consumer.fetching, consumer.reserved) = (false, granted);
+            consumer.fetching = false;
+            consumer.reserved = granted;
             registry.mark_ready(inbox);
             assert!(pull(&source, &mut registry, session).fetches.is_empty());
         }

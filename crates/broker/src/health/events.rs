@@ -25,7 +25,8 @@ const SLOW_DISK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Records what changes from each verdict to the next. It waits for locks and for the log, which the controller must not.
 pub(super) async fn record_events(replica: Arc<Replica>, mut verdicts: tokio::sync::mpsc::Receiver<Arc<Verdict>>) {
-    let (mut recorder, mut before) = (EventRecorder::default(), Arc::default());
+    let mut recorder = EventRecorder::default();
+    let mut before = Arc::default();
     while let Some(verdict) = verdicts.recv().await {
         recorder.record(&replica, &before, &verdict);
         before = verdict;
@@ -68,8 +69,9 @@ impl EventRecorder {
         for impairment in
             [Impairment::DiskFull, Impairment::DiskStalled].into_iter().filter(|it| before.has(*it) != verdict.has(*it))
         {
-            let (name, path, timeout) =
-                (&replica.me.name, replica.disk.files.describe(), replica.settings.disk_stall_timeout);
+            let name = &replica.me.name;
+            let path = replica.disk.files.describe();
+            let timeout = replica.settings.disk_stall_timeout;
             let (severity, code, what) = match (impairment, self.disk_since.remove(&impairment).map(elapsed_since)) {
                 (Impairment::DiskFull, None) => (
                     Critical,
@@ -167,7 +169,8 @@ struct Leadership {
 
 impl Leadership {
     fn check(&mut self, replica: &Replica, before: &Verdict, verdict: &Verdict) {
-        let (me, term) = (&replica.me.name, verdict.term());
+        let me = &replica.me.name;
+        let term = verdict.term();
         if let Some(handover) = verdict.handover.filter(|handover| before.handover != Some(*handover))
             && let Some(Member { name, .. }) = replica.member(handover.to)
         {
@@ -204,8 +207,8 @@ impl Leadership {
     }
 
     fn report_election(&mut self, replica: &Replica, name: &Name, term: u64) {
-        let (has_won, transferred) =
-            (*name == replica.me.name, replica.signals.transferred_term.load(Ordering::Relaxed));
+        let has_won = *name == replica.me.name;
+        let transferred = replica.signals.transferred_term.load(Ordering::Relaxed);
         let cause = match (self.last.replace((name.clone(), term)), self.suspicion.take()) {
             // The election may be days old.
             (None, _) if !has_won => return tracing::info!("{name} is the leader in term {term}"),
@@ -334,7 +337,9 @@ impl Peers {
         let rows = replica.servers();
         self.down.retain(|name, _| rows.iter().any(|row| row.server.name == *name));
         for (id, row) in rows.iter().filter_map(|row| Some((row.replica_id?, row))) {
-            let ((was, _), (is, is_down), name) = (state(before, &id), state(verdict, &id), &row.server.name);
+            let (was, _) = state(before, &id);
+            let (is, is_down) = state(verdict, &id);
+            let name = &row.server.name;
             // Servers that start together are not ready at the same moment.
             if is == Reach::None && (was > Reach::None || is_down) && !self.down.contains_key(name) {
                 let heard_at = replica.signals.heard_at(id);
@@ -343,7 +348,8 @@ impl Peers {
             } else if is > Reach::None
                 && let Some((since, is_exact)) = self.down.remove(name)
             {
-                let (at_least, time) = (if is_exact { "" } else { "at least " }, elapsed_since(since));
+                let at_least = if is_exact { "" } else { "at least " };
+                let time = elapsed_since(since);
                 let message = format!("{name} became reachable again: it was away for {at_least}{time}");
                 replica.record(Info, "server_reachable", name, message);
             }
@@ -364,12 +370,14 @@ impl Peers {
 
     fn check_quorum(&mut self, replica: &Replica, rows: &[ServerInfo]) {
         let voters = || rows.iter().filter(|row| row.voter).map(|row| &row.server.name);
-        let (name, all) = (&replica.me.name, voters().count());
+        let name = &replica.me.name;
+        let all = voters().count();
         let missing: Vec<&str> = voters().filter(|name| self.down.contains_key(*name)).map(Name::as_str).collect();
         let is_lost = !missing.is_empty() && all - missing.len() <= all / 2;
         if is_lost && self.quorum_lost_at.is_none() {
             self.quorum_lost_at = Some(runtime::now());
-            let (needed, missing) = (all / 2 + 1, missing.join(", "));
+            let needed = all / 2 + 1;
+            let missing = missing.join(", ");
             let message =
                 format!("{name} lost the quorum: it needs {needed} of {all} voters, and could not reach {missing}");
             replica.record(Critical, "quorum_lost", name, message);
@@ -385,7 +393,8 @@ impl Peers {
 }
 
 fn report_outage(replica: &Replica, row: &ServerInfo) {
-    let (name, reason) = (&row.server.name, row.problem.as_deref().unwrap_or("it stopped responding"));
+    let name = &row.server.name;
+    let reason = row.problem.as_deref().unwrap_or("it stopped responding");
     // Stopping a drained server is routine.
     let (severity, note) = if row.drained { (Info, " while drained") } else { (Warning, "") };
     replica.record(severity, "server_unreachable", name, format!("{name} became unreachable{note}: {reason}"));

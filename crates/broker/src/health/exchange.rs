@@ -53,7 +53,8 @@ impl Exchange {
 
     /// Follows the membership, sends a changed condition at once, and starts the `probes`.
     pub fn update(&mut self, before: &Verdict, verdict: &Verdict, probes: &[ReplicaId]) {
-        let (replica, now) = (self.replica.clone(), runtime::now());
+        let replica = self.replica.clone();
+        let now = runtime::now();
         let stored = replica.membership();
         let membership = stored.membership();
         let mut peers = replica.signals.peers.lock();
@@ -91,7 +92,8 @@ impl Exchange {
     fn add_partner(&mut self, ServerAddress { name, address }: &ServerAddress) {
         if !self.partners.contains_key(name) {
             let member = Member { name: name.clone(), address: address.clone(), settings: None };
-            let (has_news, is_probe_due) = Default::default();
+            let has_news = Default::default();
+            let is_probe_due = Default::default();
             let partner = Arc::new(Partner { replica: self.replica.clone(), member, has_news, is_probe_due });
             let tasks = [
                 self.exit.spawn_critical(partner.clone().run()),
@@ -105,7 +107,8 @@ impl Exchange {
 impl Partner {
     async fn run(self: Arc<Self>) {
         loop {
-            let (address, started) = (self.replica.addresses.address_of(&self.member), runtime::now());
+            let address = self.replica.addresses.address_of(&self.member);
+            let started = runtime::now();
             let mut answered_by = None;
             let Err(error) = self.converse(&mut answered_by).await;
             // A connection that has worked is opened again at once, which reveals whether the process has exited.
@@ -125,21 +128,26 @@ impl Partner {
 
     /// Exchanges statuses on one connection until it fails.
     async fn converse(&self, answered_by: &mut Option<ReplicaId>) -> Result<Infallible, LinkError> {
-        let (replica, mut link) = (&*self.replica, self.dial().await?);
+        let replica = &*self.replica;
+        let mut link = self.dial().await?;
         loop {
-            let (own, sent_at) = (own_frame(replica, *answered_by), runtime::now());
+            let own = own_frame(replica, *answered_by);
+            let sent_at = runtime::now();
             let reply =
                 runtime::timeout(replica.settings.request_timeout(), link.request(peer::STATUS, &own, peer::STATUS));
             let reply: StatusFrame = reply.await.map_err(io::Error::from)??;
             if reply.server.name != self.member.name {
                 return Err(LinkError::Protocol(format!("the server at its address is {}", reply.server.name)));
             }
-            let (id, now) = (reply.replica_id, runtime::now());
+            let id = reply.replica_id;
+            let now = runtime::now();
             receive(replica, reply);
             replica.signals.update_peer(id, |peer| {
                 peer.round_trips.rotate_right(1);
                 peer.round_trips[0] = Some(now.saturating_duration_since(sent_at));
-                (peer.answered_at, peer.problem, peer.refuses) = (Some(now), None, false);
+                peer.answered_at = Some(now);
+                peer.problem = None;
+                peer.refuses = false;
             });
             if answered_by.replace(id).is_none() {
                 let reason = PeerRejection::WrongReplicaId { actual: id };
@@ -248,7 +256,8 @@ fn own_frame(replica: &Replica, to: Option<ReplicaId>) -> StatusFrame {
 
 /// Picks a server that this one reaches and the replica `to` does not.
 fn referral_for(replica: &Replica, to: ReplicaId) -> Option<ServerAddress> {
-    let (verdict, peers) = (replica.verdict(), replica.signals.peers.lock());
+    let verdict = replica.verdict();
+    let peers = replica.signals.peers.lock();
     let reached = &peers.get(&to)?.status.as_ref()?.condition.reaches;
     let missed = peers.iter().filter(|(id, _)| **id != to && verdict.reaches(**id) && !reached.contains_key(id));
     rand::seq::IteratorRandom::choose(missed, &mut runtime::rng())?.1.server.clone()
@@ -280,5 +289,7 @@ fn receive(replica: &Replica, frame: StatusFrame) {
     if referral.is_some_and(|it| is_address(&it.address) && replica.addresses.set_reported(&it)) {
         runtime::probe(Probe::MovedPeerReferred);
     }
-    (peer.server, peer.status, peer.version) = (Some(server), Some(Arc::new(status)), (boot, sequence));
+    peer.server = Some(server);
+    peer.status = Some(Arc::new(status));
+    peer.version = (boot, sequence);
 }

@@ -45,7 +45,8 @@ async fn control(
     exit: &Arc<ExitSignal>,
 ) -> Result<Infallible, Fatal<TypeConfig>> {
     let mut controller = Controller::new(&replica.settings, StdRng::from_rng(&mut runtime::rng()));
-    let (mut exchange, mut leader) = (Exchange::new(replica.clone(), exit.clone()), replica.leader());
+    let mut exchange = Exchange::new(replica.clone(), exit.clone());
+    let mut leader = replica.leader();
     let (verdicts, unrecorded) = tokio::sync::mpsc::channel(UNRECORDED_VERDICTS_MAX);
     let _recorder = exit.spawn_critical(record_events(replica.clone(), unrecorded));
     let mut view = observe(replica, read_raft(replica).await?, false, &Impairments::new());

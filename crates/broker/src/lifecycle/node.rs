@@ -220,7 +220,8 @@ impl Node {
     }
 
     fn spawn_tasks(&self, exit: &Arc<ExitSignal>) -> Vec<AbortOnDrop<()>> {
-        let (replica, registry) = (|| self.replica.clone(), || self.registry.clone());
+        let replica = || self.replica.clone();
+        let registry = || self.registry.clone();
         let mut tasks = vec![
             exit.spawn_critical(run_controller(replica(), registry(), exit.clone())),
             exit.spawn_critical(run_forwarder(replica(), registry(), self.proposer.clone())),
@@ -240,7 +241,8 @@ impl Node {
             exit.spawn_critical(run_scrub(replica(), exit.clone())),
         ];
         if self.replica.objects.is_some() {
-            let (cache, loader) = (self.object_cache.clone(), self.dispatcher.loader.clone());
+            let cache = self.object_cache.clone();
+            let loader = self.dispatcher.loader.clone();
             tasks.push(exit.spawn_critical(run_object_store(replica(), registry(), loader, cache)));
         }
         let fetch_queue = self.fetch_queue.lock().take();

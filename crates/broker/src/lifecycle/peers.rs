@@ -91,7 +91,8 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
                     is_slow.then(|| LogStore::durable_vote(&replica.wal))?
                 },
             };
-            let (gate, clock) = (replica.snapshots.clone(), replica.clock.local.clone());
+            let gate = replica.snapshots.clone();
+            let clock = replica.clock.local.clone();
             serve_raft(replica.raft.clone(), link, &replica.signals, gate, clock, checks).await
         }
         Purpose::Status => serve_status(&node.replica, &hello, link).await,
@@ -134,7 +135,9 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
 /// Receives a snapshot from the leader `from`, and records how that went.
 async fn receive_snapshot(replica: &Replica, from: &Name, link: PeerLink) -> io::Result<()> {
     const FINISHED: &str = "snapshot_finished";
-    let (name, events, started_at) = (&replica.me.name, &replica.metrics.events, runtime::now());
+    let name = &replica.me.name;
+    let events = &replica.metrics.events;
+    let started_at = runtime::now();
     let message =
         format!("{name} began to receive a snapshot from {from}: the entries that it lacks have left the log");
     events.record_unless_repeated(Severity::Info, ("snapshot_started", FINISHED), Some(name), message);
@@ -161,7 +164,8 @@ fn decode_hello(frame: &Frame) -> io::Result<Result<Hello, PeerRejection>> {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected frame kind {}", frame.kind)));
     }
     // Check the versions first, because the rest may have a layout that this build does not know.
-    let (supported, requested) = (proto::PEER_VERSIONS, decode_payload(&frame.payload)?);
+    let supported = proto::PEER_VERSIONS;
+    let requested = decode_payload(&frame.payload)?;
     if supported.negotiate(requested).is_none() {
         return Ok(Err(PeerRejection::Version { supported, requested }));
     }
@@ -172,7 +176,8 @@ fn decode_hello(frame: &Frame) -> io::Result<Result<Hello, PeerRejection>> {
 
 /// Rate-limits logging of rejected peers.
 fn should_log_rejection(process: &Process) -> bool {
-    let (mut logged_at, now) = (process.rejection_logged_at.lock(), runtime::now());
+    let mut logged_at = process.rejection_logged_at.lock();
+    let now = runtime::now();
     let is_due = logged_at.is_none_or(|at| now.saturating_duration_since(at) >= REJECTION_LOG_INTERVAL);
     if is_due {
         *logged_at = Some(now);

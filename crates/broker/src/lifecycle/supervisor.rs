@@ -50,7 +50,9 @@ pub(crate) async fn open_directory(
 /// Names the disk as the reason for a long first start, if a sync takes long.
 fn report_slow_start(process: &Process, sync_time: Duration) {
     *process.slow_start.lock() = (sync_time >= SLOW_SYNC_TIME).then(|| {
-        let (name, path, seconds) = (&process.settings.name, process.disk.describe(), sync_time.as_secs_f64());
+        let name = &process.settings.name;
+        let path = process.disk.describe();
+        let seconds = sync_time.as_secs_f64();
         let message = format!("the disk of {name} is slow: a write to {path} takes {seconds:.1} s");
         process.metrics.events.record(Severity::Warning, "disk_slow", Some(name), message.clone());
         let action =
@@ -89,7 +91,8 @@ pub(crate) async fn supervise(process: &Process, mut directory: DataDirectory) -
                     }
                     Err(StartError::Other(error)) => return Err(error),
                 }
-                let (to_write, started) = (identity.clone(), runtime::now());
+                let to_write = identity.clone();
+                let started = runtime::now();
                 let set = runtime::blocking(move || directory.set_identity(to_write).map(|()| directory));
                 directory = set.await.map_err(disk_failed)?;
                 // That has synced a file and its directory.
@@ -106,7 +109,8 @@ pub(crate) async fn supervise(process: &Process, mut directory: DataDirectory) -
                     // needed would mistake that for its retirement. Errors surface in `run`.
                     let _ = node.replica.raft.is_initialized().await;
                     process.set_node(Some(node.clone()));
-                    let (name, version) = (&identity.name, env!("CARGO_PKG_VERSION"));
+                    let name = &identity.name;
+                    let version = env!("CARGO_PKG_VERSION");
                     let message = format!("{name} started as replica {} with version {version}", identity.replica_id);
                     node.replica.record(Severity::Info, "started", name, message);
                     let ended = node.run().await;

@@ -69,7 +69,8 @@ pub(crate) async fn full_report(process: &Process, request: ReportRequest) -> Re
     let mut report =
         local_report(process, StatusDetail { disk: true, digest: request.digest && taken.is_none() }).await;
     if let Some((index, digest)) = taken {
-        (report.status.applied_index, report.status.digest) = (index, Some(digest));
+        report.status.applied_index = index;
+        report.status.digest = Some(digest);
     }
     // Counting the queues' messages takes time in proportion to their number, so a plain status omits it.
     if let Some((totals, node)) = report.totals.as_mut().zip(process.node()) {
@@ -112,7 +113,8 @@ async fn survey_at_one_index(process: &Process, digest: bool) -> Survey {
 
 /// Logs a [`Operation::TakeDigest`] and returns its index, if the cluster can do that now.
 async fn take_digests(process: &Process) -> Option<u64> {
-    let (node, command) = (process.node()?, Operation::TakeDigest.command(new_request_id()));
+    let node = process.node()?;
+    let command = Operation::TakeDigest.command(new_request_id());
     node.replica.check_feature_level(command.feature_level()).ok()?;
     if node.replica.rejects_sends() || node.registry.lock().unavailable.is_some() {
         return None;

@@ -59,11 +59,15 @@ impl CheckpointSchedule {
 
     /// Starts a checkpoint if one is due.
     pub fn tick(&mut self, replica: &Replica) {
-        let (store, now, written) = (&replica.store, runtime::now(), replica.wal.bytes_written());
-        let (stored, applied) = (store.stored(), store.applied().0.map_or(0, |id| id.index));
+        let store = &replica.store;
+        let now = runtime::now();
+        let written = replica.wal.bytes_written();
+        let stored = store.stored();
+        let applied = store.applied().0.map_or(0, |id| id.index);
         if stored != self.stored.0 {
             self.was_busy = (written - self.stored.1) / BUSY_LOG_FACTOR >= replica.settings.checkpoint_min_bytes;
-            (self.stored, self.last) = ((stored, written), now);
+            self.stored = (stored, written);
+            self.last = now;
             self.interval = CHECKPOINT_INTERVAL.mul_f64(1.0 + random_fraction() / 2.0);
         }
         if applied != self.applied.0 {
@@ -88,7 +92,8 @@ impl CheckpointSchedule {
 
     /// When a checkpoint is due after `log_bytes` of new log. Each one writes tens of kilobytes and syncs several files, so small ones are rare.
     fn deadline(&self, log_bytes: u64, has_shrunk: bool, settings: &Settings) -> Instant {
-        let (min, idle) = (settings.checkpoint_min_bytes, self.applied.1 + settings.idle_delay);
+        let min = settings.checkpoint_min_bytes;
+        let idle = self.applied.1 + settings.idle_delay;
         if has_shrunk || self.was_busy || log_bytes / BUSY_LOG_FACTOR >= min {
             idle.min(self.last + self.interval)
         } else if log_bytes >= min {
@@ -144,7 +149,8 @@ impl LogTruncation {
 
 /// Returns the index up to which the WAL should be truncated, if that is worthwhile after a truncation up to `purged`.
 fn purge_point(replica: &Replica, purged: u64) -> Option<u64> {
-    let (settings, stored) = (&replica.settings, removable_index(replica));
+    let settings = &replica.settings;
+    let stored = removable_index(replica);
     let kept_bytes = if replica.wal.disk_full() { 0 } else { settings.log_bytes_kept };
     let by_size = replica.wal.last_removable(stored, kept_bytes).filter(|index| *index > purged);
     let by_count = stored.checked_sub(settings.log_entries_kept).filter(|index| *index >= purged + PURGE_BATCH_ENTRIES);
@@ -232,7 +238,8 @@ mod tests {
     fn checkpoint_is_due_by_the_amount_of_log_or_of_freed_space() {
         let settings = Settings::new(restante_proto::Name::new("a").unwrap(), "a:8080".to_owned(), Vec::new());
         let mut schedule = CheckpointSchedule { was_busy: false, ..CheckpointSchedule::new(1) };
-        let (busy, min) = (Duration::from_secs(60), settings.checkpoint_min_bytes);
+        let busy = Duration::from_secs(60);
+        let min = settings.checkpoint_min_bytes;
         schedule.applied.1 += busy;
         let delay = |log_bytes, has_shrunk| schedule.deadline(log_bytes, has_shrunk, &settings) - schedule.last;
         assert_eq!(delay(min - 1, false), SMALL_CHANGES_INTERVAL);

@@ -10,10 +10,12 @@ use crate::replica::Replica;
 /// Takes the next step of the comparison. A server that has diverged halts, which makes it hand over its clients and the
 /// leadership. It keeps voting, because its log is sound.
 pub(super) async fn compare_effect_hashes(replica: &Replica) {
-    let (membership, name) = (replica.membership(), &replica.me.name);
+    let membership = replica.membership();
+    let name = &replica.me.name;
     let (before, finding) = {
         let mut comparison = replica.store.comparison.lock();
-        let (before, verified) = (comparison.finding().clone(), comparison.verified());
+        let before = comparison.finding().clone();
+        let verified = comparison.verified();
         comparison.step(runtime::now(), replica.me.replica_id, membership.membership().get_joint_config());
         if comparison.verified() != verified {
             runtime::probe(Probe::EffectHashVerified);

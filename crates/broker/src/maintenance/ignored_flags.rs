@@ -49,7 +49,8 @@ impl IgnoredFlags {
 
 /// Describes the difference between a flag and the cluster's quotas, if there is one.
 fn warning(quotas: Quotas, flag: ClusterQuota) -> Option<String> {
-    let (name, value) = (flag.flag(), flag.flag_value());
+    let name = flag.flag();
+    let value = flag.flag_value();
     let actual = quotas.all().into_iter().find(|quota| quota.flag() == name && quotas.with(&[flag]) != quotas)?;
     Some(format!(
         "--{name} {value} is not in force: quota flags apply only to a new cluster, and this cluster's quota is {}; run \

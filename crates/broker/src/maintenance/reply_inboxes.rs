@@ -41,7 +41,8 @@ pub(crate) async fn reap_reply_inboxes(replica: Arc<Replica>, registry: Arc<Sess
         let (clients, more) = replica.store.state_machine.lock().list_reply_inboxes(start, SWEEP_PAGE_SIZE);
         for (namespace, client) in clients.iter().filter(|(_, client)| is_abandoned(client, now.elapsed)) {
             runtime::probe(Probe::AbandonedReplyInboxRemoved);
-            let (request_id, registration) = (new_request_id(), Some(client.registration));
+            let request_id = new_request_id();
+            let registration = Some(client.registration);
             let author = Author::new(&Actor { namespace: *namespace, subject: None });
             let deregister = Operation::Deregister { name: client.name.clone(), registration }.command(request_id);
             last_batch = registry.lock().batcher.push_as(&author, &deregister);

@@ -35,7 +35,9 @@ const UNKNOWN_TIMING_RETRY_MS: u64 = 60_000;
 /// Proposes steps whenever this server leads. Runs until the task is aborted.
 pub(crate) async fn run_schedules(replica: Arc<Replica>, registry: Arc<SessionRegistry>) {
     let interval = (replica.settings.heartbeat / 2).max(Duration::from_millis(5));
-    let (mut planner, mut last_batch, mut is_busy) = (Planner::default(), 0, false);
+    let mut planner = Planner::default();
+    let mut last_batch = 0;
+    let mut is_busy = false;
     loop {
         runtime::sleep(if std::mem::take(&mut is_busy) { BUSY_PAUSE } else { interval }).await;
         let Some(now) = replica.leader_time() else { continue };
@@ -113,7 +115,8 @@ impl Planner {
         let mut namespaces = Vec::from_iter(state.namespaces_with_due_schedules(now.utc));
         let served = namespaces.partition_point(|namespace| Some(*namespace) <= self.last);
         namespaces.rotate_left(served);
-        let (mut round, mut budget) = (Round::default(), WorkLimits::default().budget());
+        let mut round = Round::default();
+        let mut budget = WorkLimits::default().budget();
         for (index, &namespace) in namespaces.iter().enumerate() {
             if budget.is_spent() {
                 round.is_full = true;
@@ -148,14 +151,17 @@ impl Planner {
         let mut can_continue = false;
         for (namespace, steps) in &round.steps {
             let Some(pace) = self.paces.get_mut(namespace) else { continue };
-            let (mut deferred, mut has_progress, mut has_refund) = (0, false, false);
+            let mut deferred = 0;
+            let mut has_progress = false;
+            let mut has_refund = false;
             for ScheduleStep { schedule, occurrences, .. } in steps {
                 let status = state.schedule_status(*schedule);
                 let handled = occurrences.partition_point(|at| status.is_none_or(|it| *at <= it.handled_up_to));
                 let is_blocked = status.is_some_and(|it| it.blocked.is_some());
                 pace.taken += handled as f64;
                 deferred += usize::from(handled < occurrences.len() && !is_blocked);
-                (has_progress, has_refund) = (has_progress || handled > 0, has_refund || is_blocked);
+                has_progress = has_progress || handled > 0;
+                has_refund = has_refund || is_blocked;
             }
             pace.window =
                 if deferred > 0 { steps.len() - deferred + SPARE_STEPS } else { ROUND_STEPS_MAX.min(2 * pace.window) };
@@ -192,10 +198,12 @@ mod tests {
     #[test]
     fn schedules_get_their_whole_rate_and_no_more() {
         for rate in [1, 10, 1000] {
-            let (mut pace, mut sent) = (Pace::new(Time(0)), 0);
+            let mut pace = Pace::new(Time(0));
+            let mut sent = 0;
             for now in (0..=530_000).step_by(53) {
                 let allowed = pace.allowance(Some(rate), Time(now));
-                (pace.taken, sent) = (pace.taken + allowed as f64, sent + allowed as u64);
+                pace.taken += allowed as f64;
+                sent += allowed as u64;
             }
             assert!(sent.abs_diff(531 * rate) <= 1, "{sent} at {rate} per second");
         }

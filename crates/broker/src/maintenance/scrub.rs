@@ -68,10 +68,12 @@ async fn one_pass(replica: &Arc<Replica>, pass: Duration) -> io::Result<u64> {
     });
     let total = replica.wal.bytes_on_disk() + checkpoint_bytes.await?;
     let pause = pass.div_f64((total / replica.settings.batch_limits.scrub_bytes + 2) as f64).max(SLICE_PAUSE_MIN);
-    let (mut cursor, mut bytes) = (Some(Cursor::Files), 0);
+    let mut cursor = Some(Cursor::Files);
+    let mut bytes = 0;
     while let Some(from) = cursor {
         let (next, read) = with_retries(|| read_slice(replica, from)).await?;
-        (cursor, bytes) = (next, bytes + read);
+        cursor = next;
+        bytes += read;
         runtime::sleep(pause).await;
     }
     Ok(bytes)
@@ -112,7 +114,8 @@ async fn read_slice(replica: &Arc<Replica>, from: Cursor) -> io::Result<(Option<
             Ok((Some(next.map_or(Cursor::Checkpoint(CheckpointCursor::default()), Cursor::Log)), read))
         }
         Cursor::Checkpoint(from) => {
-            let (checkpoint, bytes) = (replica.store.checkpoint.clone(), replica.settings.batch_limits.scrub_bytes);
+            let checkpoint = replica.store.checkpoint.clone();
+            let bytes = replica.settings.batch_limits.scrub_bytes;
             let (next, read) = runtime::blocking(move || checkpoint.scrub(from, bytes)).await?;
             Ok((next.map(Cursor::Checkpoint), read))
         }

@@ -202,7 +202,8 @@ mod tests {
 
     #[test]
     fn counts_local_accepted_duplicate_and_rejected_sends() {
-        let (counters, metrics) = (Counters::new(LOCAL), Metrics::default());
+        let counters = Counters::new(LOCAL);
+        let metrics = Metrics::default();
         let accepted = Ok(SendOutcome::Accepted(Offset(1)));
         let remote = Origin { replica_id: 2, boot: 1 };
         for effect in [
@@ -233,7 +234,8 @@ mod tests {
             response: Response::Rejected(reason),
         };
         let rejected = |reason| sent(LOCAL, Ok(SendOutcome::Rejected(reason)));
-        let (gone, full) = (Unreached { unknown: 1, full: 0 }, Unreached { unknown: 1, full: 2 });
+        let gone = Unreached { unknown: 1, full: 0 };
+        let full = Unreached { unknown: 1, full: 2 };
         for (effect, limit) in [
             (answered(ErrorCode::TooManyClients { quota: 1 }), Some(Limit::Clients)),
             (answered(ErrorCode::TooManyProducers { quota: 1 }), Some(Limit::Producers)),
@@ -257,7 +259,8 @@ mod tests {
             (sent(LOCAL, Err(SendFailure::Unavailable(ErrorCode::Busy))), Some(Limit::Fanout)),
             (sent(LOCAL, Err(SendFailure::TooManyInFlight { max_in_flight: 1 })), Some(Limit::ProducerMaxInFlight)),
         ] {
-            let (counters, metrics) = (Counters::new(LOCAL), Metrics::default());
+            let counters = Counters::new(LOCAL);
+            let metrics = Metrics::default();
             counters.effect(&metrics, &effect);
             for one in Limit::ALL {
                 assert_eq!(metrics.limits.hits(one), u64::from(Some(one) == limit), "{one:?} by {effect:?}");

@@ -130,7 +130,8 @@ mod tests {
     use super::*;
 
     fn event(unix_ms: u64) -> ServerEvent {
-        let (time, severity) = (Timestamp(unix_ms), Severity::Info);
+        let time = Timestamp(unix_ms);
+        let severity = Severity::Info;
         ServerEvent { id: 0, time, severity, code: "started", server: None, message: String::new() }
     }
 

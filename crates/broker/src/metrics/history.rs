@@ -128,7 +128,8 @@ impl HistoryStore {
 
     /// Adds latencies from another server. A histogram only grows, so of two copies the larger one is the later one.
     pub(crate) fn merge_latencies(&mut self, LatencyRecord { interval, origin, buckets }: LatencyRecord) {
-        let (origins, histogram) = (self.latencies.entry(interval).or_default(), Histogram::from_iter(buckets));
+        let origins = self.latencies.entry(interval).or_default();
+        let histogram = Histogram::from_iter(buckets);
         let is_new = match origins.get(&origin) {
             Some(known) => total(known) < total(&histogram),
             None => origins.len() < 2 * SERVERS_MAX,
@@ -164,7 +165,8 @@ impl HistoryStore {
             None => Known::Nothing,
         };
         // An idle subject has no sample, so its backlog is carried back from the next one, or from the present.
-        let (mut points, mut backlog) = (Vec::new(), Some(current.backlog));
+        let mut points = Vec::new();
+        let mut backlog = Some(current.backlog);
         for number in (numbers.start..numbers.end.max(open.number + 1)).rev() {
             let mut point = match known(number) {
                 Known::Nothing => {
@@ -242,7 +244,8 @@ mod tests {
     #[test]
     fn restarted_server_agrees_with_the_others_after_an_exchange() {
         let origin = |replica_id| Origin { replica_id, boot: 1 };
-        let (mut steady, mut restarted) = (HistoryStore::default(), HistoryStore::default());
+        let mut steady = HistoryStore::default();
+        let mut restarted = HistoryStore::default();
         steady.record(&ClosedIntervals { numbers: 1..2, first: Some(interval(sample(100, 0))) });
         restarted.record(&ClosedIntervals { numbers: 1..2, first: None });
         steady.record_latency(1, origin(1), Duration::from_millis(2), 90);

@@ -230,7 +230,8 @@ impl Limits {
     pub(crate) fn hit_in(&self, limit: Limit, namespace: Option<NamespaceId>) {
         self.counters[limit as usize].inc();
         if limit.advice().is_some() {
-            let (mut last_hits, now) = (self.last_hits.lock(), runtime::now());
+            let mut last_hits = self.last_hits.lock();
+            let now = runtime::now();
             if last_hits.insert((limit, namespace), now).is_none() {
                 last_hits.retain(|_, at| now < *at + RECENT);
             }
@@ -253,7 +254,8 @@ impl Limits {
 
     /// The accounts that had a send rejected for a share in the last minute.
     pub(crate) fn rejected_senders(&self) -> BTreeMap<Principal, ShareExceeded> {
-        let (mut senders, now) = (self.rejected_senders.lock(), runtime::now());
+        let mut senders = self.rejected_senders.lock();
+        let now = runtime::now();
         senders.retain(|_, (_, at)| now < *at + RECENT);
         senders.iter().map(|(sender, (exceeded, _))| (*sender, *exceeded)).collect()
     }

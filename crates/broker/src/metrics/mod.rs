@@ -234,7 +234,8 @@ mod tests {
 
     #[test]
     fn servers_in_one_process_have_separate_counters() {
-        let (one, other) = (Metrics::default(), Metrics::default());
+        let one = Metrics::default();
+        let other = Metrics::default();
         one.accepted.inc();
         one.hit(Limit::Inbox);
         assert_eq!((other.accepted.get(), other.limits.hits(Limit::Inbox)), (0, 0));

@@ -93,7 +93,8 @@ impl OfflineSkips {
     }
 
     fn current(&self) -> MutexGuard<'_, VecDeque<(Instant, NamespaceId, Name, bool)>> {
-        let (mut reported, now) = (self.reported.lock(), runtime::now());
+        let mut reported = self.reported.lock();
+        let now = runtime::now();
         while reported.pop_front_if(|(at, ..)| *at + Self::REPORTED_FOR <= now).is_some() {}
         reported
     }

@@ -185,7 +185,8 @@ impl Holder<'_> {
 }
 
 fn offline_session_full(name: &Name, is_group: bool, namespace: Holder<'_>) -> Problem {
-    let (what, flag) = (if is_group { "group" } else { "session" }, namespace.namespace_flag());
+    let what = if is_group { "group" } else { "session" };
+    let flag = namespace.namespace_flag();
     let message =
         format!("the offline MQTT {what} {name} in {} has skipped messages in the last minute", namespace.name());
     let ending = if is_group { "the sessions of its members" } else { "it" };
@@ -197,7 +198,8 @@ fn offline_session_full(name: &Name, is_group: bool, namespace: Holder<'_>) -> P
 }
 
 fn jobs_declined(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
-    let (Summary { name, declined, declined_by_all, .. }, flag) = (queue, namespace.namespace_flag());
+    let Summary { name, declined, declined_by_all, .. } = queue;
+    let flag = namespace.namespace_flag();
     let (severity, count, who) = match declined_by_all {
         0 => (Severity::Info, declined, "some workers do not know"),
         _ => (Severity::Warning, declined_by_all, "no connected worker knows"),
@@ -212,7 +214,8 @@ fn jobs_declined(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
 }
 
 fn dead_letters_high(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
-    let (Summary { name, dead_letter_percent: percent, .. }, flag) = (queue, namespace.namespace_flag());
+    let Summary { name, dead_letter_percent: percent, .. } = queue;
+    let flag = namespace.namespace_flag();
     let message =
         format!("the dead letters of the queue {name} in {} take {percent}% of their limit", namespace.name());
     let action = format!(
@@ -278,10 +281,11 @@ impl Findings {
         self.add_stopped_jobs(scanner, grants, whole).await;
         // In a full namespace every share is 0, so only the largest holders are named.
         let is_full = usage.storage_limit.is_some_and(|limit| usage.stored_bytes >= limit);
-        let (named_from, rejected) =
-            (if is_full { usage.stored_bytes / 4 } else { 0 }, replica.metrics.limits.rejected_senders());
+        let named_from = if is_full { usage.stored_bytes / 4 } else { 0 };
+        let rejected = replica.metrics.limits.rejected_senders();
         self.accounts += 1;
-        let (mut after, limit) = (None, limits::ACCOUNTS_PER_PAGE_MAX as u32);
+        let mut after = None;
+        let limit = limits::ACCOUNTS_PER_PAGE_MAX as u32;
         while let Some(UsageAnswer::Accounts(page)) = read(scanner, grants, UsageQuery::Accounts { after, limit }).await
         {
             for account in &page.items {
@@ -438,7 +442,8 @@ mod tests {
 
     #[test]
     fn limits_are_reported_from_90_percent_and_users_cannot_hide_the_cluster() {
-        let (namespace, user) = (&Name::new("acme").unwrap(), &Name::new("ann").unwrap());
+        let namespace = &Name::new("acme").unwrap();
+        let user = &Name::new("ann").unwrap();
         let mut scan = Findings::default();
         for used in 0..130 {
             scan.check(Holder::User { namespace, user }, (None, used, Some(100)));

@@ -18,7 +18,9 @@ pub(super) async fn put_exchanges(
     scanner: &mut Scanner<'_>,
     scopes: &[(Name, Grants)],
 ) -> Result<usize, ScanError> {
-    let (mut best, mut total, mut all_bindings) = (Smallest::new(METRIC_LABELS_MAX), 0_usize, 0);
+    let mut best = Smallest::new(METRIC_LABELS_MAX);
+    let mut total = 0_usize;
+    let mut all_bindings = 0;
     for (namespace, grants) in scopes {
         let mut after = None;
         loop {
@@ -33,7 +35,8 @@ pub(super) async fn put_exchanges(
             for ExchangeInfo { name, bindings, published, unroutable, .. } in exchanges {
                 // Every namespace has the built-in exchanges, and few use them.
                 if bindings > 0 || published > 0 || !name.starts_with(RESERVED_PREFIX) {
-                    (total, all_bindings) = (total + 1, all_bindings + bindings);
+                    total += 1;
+                    all_bindings += bindings;
                     best.push((
                         Reverse(published.checked_ilog10()),
                         namespace,

@@ -87,7 +87,9 @@ pub(crate) fn problem(
 
 /// The problems that only this server can see. `disk` is the result of a probe, if one was made.
 pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Option<&DiskStatus>) -> Vec<Problem> {
-    let (name, path, verdict) = (&replica.me.name, replica.disk.files.describe(), replica.verdict());
+    let name = &replica.me.name;
+    let path = replica.disk.files.describe();
+    let verdict = replica.verdict();
     let mut problems = Vec::new();
     let mut add = |severity, code, message: String, action: &str| {
         problems.push(problem(severity, code, Some(name), message, action));

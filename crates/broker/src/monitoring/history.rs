@@ -44,9 +44,11 @@ pub(crate) fn read_history(
     subject: &Subject,
     points: u32,
 ) -> Result<History, ErrorCode> {
-    let (now, count) = (replica.estimated_time(), points.clamp(1, POINTS_MAX));
+    let now = replica.estimated_time();
+    let count = points.clamp(1, POINTS_MAX);
     let state = replica.store.state_machine.lock();
-    let ((key, current), stamp) = (state.open_sample(namespace, subject)?, state.stamp());
+    let (key, current) = state.open_sample(namespace, subject)?;
+    let stamp = state.stamp();
     let end = first_unfinished(now.max(stamp.elapsed), SHOW_DELAY_MS);
     let numbers = end.saturating_sub(count.into())..end;
     let known = state.open_interval().map(|open| replica.metrics.history.lock().points(key, open, current, numbers));
@@ -72,7 +74,8 @@ pub(crate) fn answer_history_request(replica: &Replica, request: &HistoryRequest
     let history = replica.metrics.history.lock();
     let mut closed = request.missing.iter().filter_map(|number| Some((*number, history.interval(*number)?)));
     let page: Vec<_> = closed.by_ref().take(REPLY_INTERVALS_MAX).collect();
-    let (more, latencies) = (closed.next().is_some(), history.latencies(request.latencies_from));
+    let more = closed.next().is_some();
+    let latencies = history.latencies(request.latencies_from);
     drop(history);
     let intervals = page.into_iter().map(|(number, interval)| (number, Interval::clone(&interval))).chain(open);
     HistoryReply { intervals: intervals.collect(), more, latencies }

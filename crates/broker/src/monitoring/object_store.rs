@@ -68,7 +68,8 @@ pub(super) fn find_problems(replica: &Replica, add: &mut dyn FnMut(Severity, &'s
     }
     let findings = objects.findings.lock().clone();
     if let Some(first) = findings.first_missing {
-        let (count, noun) = (findings.missing, if findings.missing == 1 { "object" } else { "objects" });
+        let count = findings.missing;
+        let noun = if findings.missing == 1 { "object" } else { "objects" };
         let message = format!(
             "the object store {} lacks {count} {noun} with messages of topics, such as {first}",
             objects.location

@@ -29,14 +29,16 @@ const _: () = assert!(
 
 /// Sends the list of pollers to every other member when it changes, and repeats it while it is not empty.
 pub(crate) async fn report_pollers(replica: Arc<Replica>, registry: Arc<SessionRegistry>) {
-    let (mut sent, mut repeat_at) = (Vec::new(), runtime::now());
+    let mut sent = Vec::new();
+    let mut repeat_at = runtime::now();
     loop {
         if sent.is_empty() {
             registry.pollers.arrived.notified().await;
         }
         let report = registry.pollers.report();
         if report != sent || runtime::now() >= repeat_at {
-            (sent, repeat_at) = (report, runtime::now() + REPEAT_INTERVAL);
+            sent = report;
+            repeat_at = runtime::now() + REPEAT_INTERVAL;
             let stored = replica.membership();
             let others = stored.membership().nodes().filter(|(id, _)| **id != replica.me.replica_id);
             join_all(others.map(|(id, member)| send_report(&replica, *id, member, &sent))).await;
@@ -46,7 +48,8 @@ pub(crate) async fn report_pollers(replica: Arc<Replica>, registry: Arc<SessionR
 }
 
 async fn send_report(replica: &Replica, id: ReplicaId, member: &Member, report: &[PollerReport]) {
-    let (hello, address) = (replica.me.hello(id, Purpose::LeaderRequest), replica.addresses.address_of(member));
+    let hello = replica.me.hello(id, Purpose::LeaderRequest);
+    let address = replica.addresses.address_of(member);
     let call = async {
         let link = PeerLink::open(&*replica.host.network, &member.name, &address, &hello).await;
         link.map_err(io::Error::other)?.request::<_, ()>(peer::POLLERS, &report, peer::POLLERS).await

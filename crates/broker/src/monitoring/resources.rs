@@ -118,12 +118,24 @@ pub(crate) async fn put_resources(
     grants: &Grants,
 ) -> Result<(), ScanError> {
     let replica = scanner.replica;
-    let (now, scopes) = (replica.estimated_time(), scopes_of(&replica.store.state_machine.lock(), grants));
-    let (mut queues, mut topics, mut cursors) = (Selection::new(), Selection::new(), Selection::new());
-    let (mut dead_letters, mut stalled_ms, mut lag) = (0_u64, 0, 0);
-    let (mut suspects, mut result_bytes, mut limited) = (0_u64, 0_u64, LIMITS.map(|_| 0));
-    let (mut declined_by_all, mut dead_letter_percent, mut waiting_dead_letters) = (0_u64, 0, 0_u64);
-    let (mut schedules, mut blocked, mut stopped, mut tasks) = (0, 0_u64, 0_u64, 0_usize);
+    let now = replica.estimated_time();
+    let scopes = scopes_of(&replica.store.state_machine.lock(), grants);
+    let mut queues = Selection::new();
+    let mut topics = Selection::new();
+    let mut cursors = Selection::new();
+    let mut dead_letters = 0_u64;
+    let mut stalled_ms = 0;
+    let mut lag = 0;
+    let mut suspects = 0_u64;
+    let mut result_bytes = 0_u64;
+    let mut limited = LIMITS.map(|_| 0);
+    let mut declined_by_all = 0_u64;
+    let mut dead_letter_percent = 0;
+    let mut waiting_dead_letters = 0_u64;
+    let mut schedules = 0;
+    let mut blocked = 0_u64;
+    let mut stopped = 0_u64;
+    let mut tasks = 0_usize;
     for (scope, (_, grants)) in scopes.iter().enumerate() {
         let add_queue = |queue: Summary<'_>| {
             queues.add(scope, &queue, None, Importance::new(queue.depth, queue.rates.acked_per_minute, queue.received));
@@ -146,7 +158,8 @@ pub(crate) async fn put_resources(
             for cursor in &topic.cursors {
                 let own = Importance::new(cursor.lag, cursor.acked_per_minute, cursor.acked);
                 cursors.add(scope, &topic, Some(&cursor.name), own);
-                (importance, lag) = (importance.max(own), lag.max(cursor.lag));
+                importance = importance.max(own);
+                lag = lag.max(cursor.lag);
             }
             topics.add(scope, &topic, None, importance);
         };
@@ -202,7 +215,8 @@ async fn describe_queues(
     scopes: &[Scope],
     pollers: &Pollers,
 ) -> Vec<(Labels, (Stats, QueueDetails))> {
-    let (mut described, now) = (Vec::new(), scanner.replica.estimated_time());
+    let mut described = Vec::new();
+    let now = scanner.replica.estimated_time();
     for (labels, Candidate { scope, name, .. }) in queues {
         let grants = &scopes[scope].1;
         if let Ok(Some(mut item)) = scanner.run(Scan::overview_item(grants, Listing::Queues, &name, now)).await
@@ -217,7 +231,8 @@ async fn describe_queues(
 }
 
 async fn describe_tasks(scanner: &mut Scanner<'_>, queues: &[(Labels, Candidate)], scopes: &[Scope]) -> TaskSeries {
-    let (mut series, now) = (TaskSeries::default(), scanner.replica.estimated_time());
+    let mut series = TaskSeries::default();
+    let now = scanner.replica.estimated_time();
     for (labels, Candidate { scope, name, has_tasks, .. }) in queues {
         let query = Query::Tasks(name.clone());
         if *has_tasks
@@ -234,7 +249,8 @@ async fn describe_topics(
     topics: Selection,
     scopes: &[Scope],
 ) -> Vec<(Labels, (Stats, TopicDetails, u64))> {
-    let (mut described, now) = (Vec::new(), scanner.replica.estimated_time());
+    let mut described = Vec::new();
+    let now = scanner.replica.estimated_time();
     for (labels, Candidate { scope, name, received, .. }) in topics.chosen(scopes, "topic") {
         if let Ok(Some(item)) = scanner.run(Scan::overview_item(&scopes[scope].1, Listing::Topics, &name, now)).await
             && let Details::Topic(details) = item.details
@@ -250,7 +266,8 @@ async fn describe_cursors(
     cursors: Selection,
     scopes: &[Scope],
 ) -> Vec<(Labels, CursorInfo)> {
-    let (mut described, now) = (Vec::new(), scanner.replica.estimated_time());
+    let mut described = Vec::new();
+    let now = scanner.replica.estimated_time();
     for (labels, Candidate { scope, name: topic, cursor, .. }) in cursors.chosen(scopes, "topic") {
         let Some(query) = cursor.map(|name| Query::Cursor { topic, name }) else { continue };
         if let Ok((Answer::Cursor(info), _)) = scanner.run(Scan::query(&scopes[scope].1, &query, now, 0)).await {

@@ -156,7 +156,8 @@ mod tests {
     proptest! {
         #[test]
         fn keeps_the_smallest_and_rejects_the_rest(mut values in prop::collection::vec(any::<u8>(), 0..60), count in 0..9usize) {
-            let (mut smallest, mut rejected) = (Smallest::new(count), Vec::new());
+            let mut smallest = Smallest::new(count);
+            let mut rejected = Vec::new();
             values.iter().for_each(|value| smallest.push_or(*value, |value| rejected.push(value)));
             smallest.shrink(|value| rejected.push(value));
             rejected.sort_unstable();

@@ -61,7 +61,8 @@ mod tests {
 
     #[test]
     fn skipping_is_reported_from_the_second_occurrence() {
-        let (queue, timing) = (&Name::new("jobs").unwrap(), &Timing::Interval { every_ms: 1000 });
+        let queue = &Name::new("jobs").unwrap();
+        let timing = &Timing::Interval { every_ms: 1000 };
         let reported = [6000, 7000].map(Timestamp).map(|up_to| {
             let stop = ScheduleStop::Skipping { queue, job: Id(1), timing, last: Timestamp(5000), up_to };
             is_reported(stop, &mut ScanStep::new(WorkLimits::default().budget()))

@@ -99,7 +99,8 @@ pub(crate) async fn member_report(
     let digest = if detail.digest { digest(replica, probe).await } else { None };
     let mut report = cached_report(replica, registry, disk);
     if let Some((index, digest)) = digest {
-        (report.status.applied_index, report.status.digest) = (index, Some(digest));
+        report.status.applied_index = index;
+        report.status.digest = Some(digest);
     }
     report
 }
@@ -139,7 +140,8 @@ async fn probe_disk(replica: &Replica, probe: &StatusProbe) -> Option<DiskStatus
             (None, false, true) => DiskCondition::Full,
             (None, false, false) => DiskCondition::Healthy,
         };
-    let (disk, checkpoint) = (replica.disk.files.clone(), replica.store.checkpoint.clone());
+    let disk = replica.disk.files.clone();
+    let checkpoint = replica.store.checkpoint.clone();
     probe.probe(disk, condition, move || checkpoint.usage().unwrap_or_default()).await
 }
 
@@ -162,7 +164,8 @@ impl StatusProbe {
         usage: impl FnOnce() -> CheckpointUsage + Send + 'static,
     ) -> Option<DiskStatus> {
         if condition != DiskCondition::Stalled && !self.probing.swap(true, Ordering::Relaxed) {
-            let (last, guard) = (self.last.clone(), ProbeGuard(self.probing.clone()));
+            let last = self.last.clone();
+            let guard = ProbeGuard(self.probing.clone());
             let probe = runtime::blocking(move || {
                 let usage = usage();
                 let seen = DiskStatus {
@@ -259,9 +262,12 @@ fn cached_report(replica: &Replica, registry: &SessionRegistry, disk: Option<Dis
         inbox_quota: Some(inbox_quota),
         memory: Some(memory),
     };
-    let (queues, topics, backlog_bytes) = (totals.queues, totals.topics, totals.backlog_bytes);
+    let queues = totals.queues;
+    let topics = totals.topics;
+    let backlog_bytes = totals.backlog_bytes;
     let totals = Some(ClusterTotals { queues, topics, queue_backlog: 0, backlog_bytes });
-    let (object_store, verified_index) = (object_store::status(replica), replica.store.comparison.lock().verified());
+    let object_store = object_store::status(replica);
+    let verified_index = replica.store.comparison.lock().verified();
     Report {
         totals,
         object_store,

@@ -18,7 +18,8 @@ pub(super) struct TaskSeries(BTreeMap<(Rank, Labels), TaskStats>);
 impl TaskSeries {
     /// Considers a task of the queue with the labels `queue`.
     pub fn add(&mut self, queue: &Labels, stats: TaskStats) {
-        let (AttemptCounts { acked, failed }, mut labels) = (stats.attempts, queue.clone());
+        let AttemptCounts { acked, failed } = stats.attempts;
+        let mut labels = queue.clone();
         // No task has an empty name, so that can stand for the tasks that are counted together.
         labels.push(("task", stats.task.as_ref().map(ToString::to_string).unwrap_or_default()));
         self.0.insert((Reverse([failed, acked].map(u64::checked_ilog10)), labels), stats);
@@ -54,7 +55,8 @@ mod tests {
 
     #[test]
     fn series_are_capped_and_keep_a_rare_task_that_fails() {
-        let (mut series, mut page) = (TaskSeries::default(), MetricsPage::default());
+        let mut series = TaskSeries::default();
+        let mut page = MetricsPage::default();
         let busy = (0..600).map(|n| (format!("busy-{n}"), AttemptCounts { acked: 9000, failed: 0 }));
         for (name, attempts) in busy.chain([("rare".to_owned(), AttemptCounts { acked: 0, failed: 3 })]) {
             let mut stats = TaskStats { task: Name::new(&name).ok(), attempts, ..TaskStats::default() };

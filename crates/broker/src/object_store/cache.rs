@@ -98,11 +98,13 @@ fn fetch(entries: &mut VecDeque<Entry>, store: &Store, name: TopicName, needs: b
 /// Takes the messages at `offsets` from an object for as long as their encoding fits `max_bytes`, and at least one. Their
 /// contents still share the object's buffer. Returns `None` if the object lacks one.
 pub(crate) fn select(object: &TopicMessages, offsets: &[Range<u64>], max_bytes: usize) -> Option<Vec<PendingRun>> {
-    let (mut runs, mut bytes) = (Vec::new(), 0);
+    let mut runs = Vec::new();
+    let mut bytes = 0;
     for Range { mut start, end } in offsets.iter().cloned() {
         while start < end {
             let run = object.runs.get(object.runs.partition_point(|run| run.end() <= start))?;
-            let (skip, wanted) = (start.checked_sub(run.offset.0)? as usize, (end.min(run.end()) - start) as usize);
+            let skip = start.checked_sub(run.offset.0)? as usize;
+            let wanted = (end.min(run.end()) - start) as usize;
             bytes += RUN_METADATA_BYTES + run.from.len() + run.topic.as_ref().map_or(0, |topic| topic.len());
             let fitting = run.sizes[skip..skip + wanted].iter().take_while(|size| {
                 bytes += **size as usize + size_of::<u32>();
@@ -121,7 +123,8 @@ pub(crate) fn select(object: &TopicMessages, offsets: &[Range<u64>], max_bytes: 
 
 fn slice(run: &TopicRun, part: Range<usize>) -> PendingRun {
     let sum = |count: usize| run.sizes[..count].iter().map(|size| *size as usize).sum::<usize>();
-    let (skip, contents): (_, Bytes) = (part.start as u64, run.contents.slice(sum(part.start)..sum(part.end)));
+    let skip = part.start as u64;
+    let contents: Bytes = run.contents.slice(sum(part.start)..sum(part.end));
     let first = Delivery {
         offset: Offset(run.offset.0 + skip),
         message: Id(run.message.0.saturating_add(skip)),

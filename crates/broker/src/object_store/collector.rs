@@ -79,8 +79,10 @@ impl Collector {
 
     /// Copies the objects that this cluster refers to and lacks, and counts those that no cluster has.
     async fn copy_inherited(&mut self, term: &Term<'_>, absent: Vec<TopicName>) -> Result<(), Failure> {
-        let (store, deadline) = (&term.objects.store, runtime::now() + COPY_TIME_MAX);
-        let (mut elsewhere, mut failure) = (BTreeSet::new(), None);
+        let store = &term.objects.store;
+        let deadline = runtime::now() + COPY_TIME_MAX;
+        let mut elsewhere = BTreeSet::new();
+        let mut failure = None;
         if !absent.is_empty() {
             for other in store.others().await? {
                 elsewhere.extend(other.list::<TopicName>(None).await?.into_keys());
@@ -89,7 +91,8 @@ impl Collector {
         let (inherited, missing): (Vec<_>, Vec<_>) = absent.into_iter().partition(|name| elsewhere.contains(name));
         {
             let mut findings = term.objects.findings.lock();
-            (findings.inherited, findings.missing) = (inherited.len() as u64, missing.len() as u64);
+            findings.inherited = inherited.len() as u64;
+            findings.missing = missing.len() as u64;
             findings.first_missing = missing.first().map(|name| store.name_of(*name));
         }
         self.has_more_to_copy = false;
@@ -114,7 +117,8 @@ impl Collector {
 
 /// The base with its horizon, if a snapshot is old enough.
 fn base_of<'a>(term: &Term<'_>, snapshots: &'a Snapshots) -> Option<(ManifestName, &'a Horizon)> {
-    let (retention, now) = (term.settings().backup_retention?, term.replica.leader_time()?.elapsed);
+    let retention = term.settings().backup_retention?;
+    let now = term.replica.leader_time()?.elapsed;
     let is_old = |completed_at: u64| u128::from(now.0.saturating_sub(completed_at)) >= retention.as_millis();
     snapshots.complete().rfind(|(_, it)| is_old(it.completed_at.0)).map(|(name, it)| (name, &it.horizon))
 }
@@ -157,7 +161,8 @@ async fn compare(
     topics: &[TopicStorage],
     listed: &BTreeMap<TopicName, u64>,
 ) -> Result<(Vec<TopicName>, Vec<TopicName>), Failure> {
-    let (mut recorded, mut absent) = (BTreeMap::new(), Vec::new());
+    let mut recorded = BTreeMap::new();
+    let mut absent = Vec::new();
     for &TopicStorage { log, mut floor, local_floor, .. } in topics {
         while let Some(object) = object_after(term, log, floor)?.filter(|it| floor < it.last && it.last <= local_floor)
         {
@@ -175,7 +180,8 @@ async fn compare(
 }
 
 fn object_after(term: &Term<'_>, log: Id, after: Offset) -> Result<Option<TieredObject>, Failure> {
-    let (store, state) = (&term.replica.store, term.replica.store.state_machine.lock());
+    let store = &term.replica.store;
+    let state = term.replica.store.state_machine.lock();
     state.object_after(log, after).map_err(|error| {
         ReadFailure::record_query(store, &state, &error);
         Failure::local(error)

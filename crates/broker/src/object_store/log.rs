@@ -32,7 +32,8 @@ pub(super) async fn list_after(
     index: u64,
     wanted: u64,
 ) -> Result<(BTreeMap<LogName, u64>, bool), Failure> {
-    let (store, after) = (&term.objects.store, LogName { last: index, ..LogName::default() });
+    let store = &term.objects.store;
+    let after = LogName { last: index, ..LogName::default() };
     let is_whole = |log: &_| covered_from(log, index).last().map_or(index, |object| object.last) >= wanted;
     let mut log = store.list(Some(after)).await?;
     // Some services leave out objects when a listing starts after a name.
@@ -57,10 +58,14 @@ pub(super) async fn find_position(term: &Term<'_>) -> Result<Option<u64>, Failur
 
 /// Uploads the entries after `position`. Never returns.
 pub(super) async fn upload(term: &Term<'_>, position: u64) {
-    let (settings, wal, position) = (term.settings(), &term.replica.wal, AtomicU64::new(position));
+    let settings = term.settings();
+    let wal = &term.replica.wal;
+    let position = AtomicU64::new(position);
     let interval = || settings.backup_interval / if term.replica.rejects_sends() { FULL_DISK_SPEEDUP } else { 1 };
     loop {
-        let (started, written, applied) = (runtime::now(), wal.bytes_written(), term.applied());
+        let started = runtime::now();
+        let written = wal.bytes_written();
+        let applied = term.applied();
         while position.load(Ordering::Relaxed) < applied {
             repeat(term, Work::UploadLog, || upload_next(term, &position)).await;
         }
@@ -104,7 +109,8 @@ pub(super) async fn read_after(term: &Term<'_>, position: u64) -> Result<Vec<Ent
 /// Uploads the committed entries that were `read` after `position` as one object, and returns the index of the last.
 pub(super) async fn upload_entries(term: &Term<'_>, position: u64, read: Vec<Entry>) -> Result<u64, Failure> {
     let last = read.last().map_or(position, |entry| entry.log_id.index);
-    let (mut name, mut entries) = (LogName { first: position + 1, last, ..LogName::default() }, LogEntries::default());
+    let mut name = LogName { first: position + 1, last, ..LogName::default() };
+    let mut entries = LogEntries::default();
     for entry in read {
         if let EntryPayload::Normal(EntryBody(body)) = entry.payload {
             name.until = frame::take::<EntryHeader>(&body).map_or(name.until, |(header, _)| header.time.utc);

@@ -110,14 +110,17 @@ async fn lead(term: &Term<'_>, registry: &SessionRegistry, loader: &Arc<ContentL
 
 /// Takes a snapshot whenever one is due, and deletes what is not needed any more. Never returns.
 async fn maintain(term: &Term<'_>) {
-    let (mut snapshots, mut collector) = (Snapshots::default(), Collector::default());
+    let mut snapshots = Snapshots::default();
+    let mut collector = Collector::default();
     let interval = match term.settings().snapshot_interval() {
         Some(interval) => interval.clamp(ROUND_INTERVAL_MIN, ROUND_INTERVAL_MAX),
         None => ROUND_INTERVAL_WITHOUT_BACKUP,
     };
-    let (objects, settings) = (term.objects, term.settings());
+    let objects = term.objects;
+    let settings = term.settings();
     let uploaded = || objects.store.transferred().uploaded.load(Ordering::Relaxed);
-    let (mut snapshot_backoff, mut collect_backoff) = (Backoff::default(), Backoff::default());
+    let mut snapshot_backoff = Backoff::default();
+    let mut collect_backoff = Backoff::default();
     loop {
         repeat(term, Work::Share, || servers::confirm_shared(term)).await;
         // The round works from listings, so it serves all earlier requests for one.

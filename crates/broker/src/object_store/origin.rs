@@ -16,7 +16,8 @@ pub(super) async fn record(replica: &Replica, store: &Store) -> Result<(), Failu
         && let Some(info) = runtime::blocking(move || RestoreInfo::peek(&*disk)).await
         && store.list::<OriginName>(None).await?.is_empty()
     {
-        let (restored_at, index) = (Timestamp(info.restored_unix_ms), info.applied.saturating_sub(RESTORE_INDEX_GAP));
+        let restored_at = Timestamp(info.restored_unix_ms);
+        let index = info.applied.saturating_sub(RESTORE_INDEX_GAP);
         store.create(OriginName { restored_at, cluster: info.from.0, index }, ()).await?;
     }
     Ok(())

@@ -103,7 +103,8 @@ async fn has_our_data(replica: &Replica, objects: &Objects) -> Result<bool, Fail
 
 /// The last object of each topic that has tiered messages.
 async fn newest_objects(replica: &Replica) -> Result<Vec<TopicName>, Failure> {
-    let (store, mut names) = (&replica.store, Vec::new());
+    let store = &replica.store;
+    let mut names = Vec::new();
     let topics = Vec::from_iter(store.state_machine.lock().topic_storage().filter(|it| it.floor < it.local_floor));
     for topic in topics {
         tokio::task::yield_now().await;

@@ -36,8 +36,11 @@ fn marker_contents(replica: &Replica) -> ServerMarker {
 
 /// Keeps this server's marker in the store, and deletes those of its earlier starts. Returns when Raft has stopped.
 pub(super) async fn keep_marker(replica: &Replica, objects: &Objects) {
-    let (name, delay_max) = (marker_of(replica), replica.settings.object_store.retry.delay_max);
-    let (mut leader, mut backoff, mut stall_backoff) = (replica.leader(), Backoff::default(), Backoff::default());
+    let name = marker_of(replica);
+    let delay_max = replica.settings.object_store.retry.delay_max;
+    let mut leader = replica.leader();
+    let mut backoff = Backoff::default();
+    let mut stall_backoff = Backoff::default();
     let mut renewed_at = runtime::now();
     loop {
         leader.refresh();
@@ -87,7 +90,8 @@ async fn leader_stalled(replica: &Replica, objects: &Objects, backoff: &mut Back
 
 /// Fails unless the store is the cluster's. Writes this server's marker unless it is there, and returns all markers.
 async fn announce(replica: &Replica, objects: &Objects) -> Result<Vec<ServerName>, Failure> {
-    let (name, store) = (marker_of(replica), &objects.store);
+    let name = marker_of(replica);
+    let store = &objects.store;
     let is_new = || objects.ownership.lock().has_conditional_writes.is_none();
     let _announcing = Some(objects.announcing.lock().await).filter(|_| is_new());
     let proved = ownership::prove(replica, objects, is_new().then_some(name)).await;
@@ -130,7 +134,8 @@ async fn check_key(store: &Store, markers: Vec<ServerName>) -> Result<(), Failur
 
 /// Waits until a majority of the voters can read what this server writes.
 pub(super) async fn wait_until_shared(term: &Term<'_>) {
-    let (report_at, mut backoff) = (runtime::now() + MARKERS_GRACE, Backoff::default());
+    let report_at = runtime::now() + MARKERS_GRACE;
+    let mut backoff = Backoff::default();
     while runtime::now() < report_at {
         if confirm_shared(term).await.is_ok() {
             return;
@@ -163,12 +168,14 @@ pub(super) async fn create_confirmed<N: ObjectName>(
 
 /// Fails unless the store is the cluster's, and a majority of the voters can read what this server writes there.
 pub(super) async fn confirm_shared(term: &Term<'_>) -> Result<(), Failure> {
-    let (markers, stored) = (announce(term.replica, term.objects).await?, term.replica.membership());
+    let markers = announce(term.replica, term.objects).await?;
+    let stored = term.replica.membership();
     if term.objects.ownership.lock().is_shared {
         return Ok(());
     }
     let own_key = term.settings().keys.as_ref().and_then(|keys| keys.public().first());
-    let (membership, mut lacking) = (stored.membership(), Vec::new());
+    let membership = stored.membership();
+    let mut lacking = Vec::new();
     for id in membership.voter_ids() {
         let marker = match markers.iter().rfind(|name| name.replica_id == id) {
             Some(name) => match term.objects.store.get(*name).await {

@@ -88,7 +88,9 @@ impl Snapshots {
         // Every object up to this index is durable, so the listing shows it.
         let position = term.objects.backed_up();
         self.refresh(term).await?;
-        let (mut is_whole, mut is_old, mut listed) = (false, false, 0);
+        let mut is_whole = false;
+        let mut is_old = false;
+        let mut listed = 0;
         let last = self.complete().next_back().map(|(name, _)| name);
         if let Some(name) = last.filter(|_| !self.has_current_key) {
             self.has_current_key = term.objects.store.has_current_key(name).await?;
@@ -104,7 +106,8 @@ impl Snapshots {
             is_old |= !self.has_current_key;
             listed = log.len();
         }
-        let (replica, findings) = (term.replica, &term.objects.findings);
+        let replica = term.replica;
+        let findings = &term.objects.findings;
         findings.lock().is_whole = is_whole;
         if !is_whole {
             findings.lock().lacks_snapshot_since.get_or_insert_with(runtime::now);
@@ -122,20 +125,27 @@ impl Snapshots {
             self.take(term, BackupReader::urgent(replica.clone(), term.applied()), horizon).await?;
         }
         let mut findings = findings.lock();
-        (findings.is_whole, findings.lacks_snapshot_since) = (true, None);
+        findings.is_whole = true;
+        findings.lacks_snapshot_since = None;
         Ok(listed)
     }
 
     async fn take(&mut self, term: &Term<'_>, mut reader: BackupReader, horizon: Horizon) -> Result<(), Failure> {
-        let (replica, mut store) = (term.replica, term.objects.store.clone());
+        let replica = term.replica;
+        let mut store = term.objects.store.clone();
         let now = || replica.leader_time().ok_or_else(|| Failure::local("the leader has no contact with a quorum"));
-        let (started, nonce) = (now()?, runtime::rng().next_u64());
-        let (mut parts, mut bytes, mut is_complete) = (0, 0, false);
+        let started = now()?;
+        let nonce = runtime::rng().next_u64();
+        let mut parts = 0;
+        let mut bytes = 0;
+        let mut is_complete = false;
         let (name, utc) = loop {
-            let (mut part, start) = (SnapshotPart::default(), bytes);
+            let mut part = SnapshotPart::default();
+            let start = bytes;
             while !is_complete && bytes - start < term.settings().object_bytes {
                 let (piece, is_last) = reader.read(bytes).await.map_err(Failure::local)?;
-                (bytes, is_complete) = (bytes + piece.len() as u64, is_last);
+                bytes += piece.len() as u64;
+                is_complete = is_last;
                 part.pieces.push(piece);
             }
             let (index, utc) = reader.position().ok_or_else(|| Failure::local("the snapshot is empty"))?;

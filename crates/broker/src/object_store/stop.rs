@@ -22,8 +22,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) async fn stop_with_backup(replica: &Arc<Replica>, stop: impl Future<Output = ()>) {
     let Some(objects) = replica.backed_up().and(replica.objects.as_ref()) else { return stop.await };
     let term = Term { replica, objects, number: replica.leader().term() };
-    let (interval, wait) = (term.settings().backup_interval, term.settings().backup_wait());
-    let (started, applied) = (runtime::now(), term.applied());
+    let interval = term.settings().backup_interval;
+    let wait = term.settings().backup_wait();
+    let started = runtime::now();
+    let applied = term.applied();
     objects.is_stopping.store(true, Ordering::Relaxed);
     objects.retry_now.notify_waiters();
     // Only a leader with a quorum can take a snapshot. One without a successor also finishes the upload that it has begun.
@@ -44,7 +46,8 @@ pub(crate) async fn stop_with_backup(replica: &Arc<Replica>, stop: impl Future<O
     let limit = if has_successor { interval / 2 } else { interval + wait.saturating_sub(waited) };
     let position = AtomicU64::new(objects.backed_up());
     bounded(objects, limit, interval, repeat(&term, Work::UploadLog, || upload_rest(&term, &position))).await;
-    let (position, applied) = (position.into_inner(), term.applied());
+    let position = position.into_inner();
+    let applied = term.applied();
     let missing = match position < applied {
         true => format!("the entries from log index {} to {applied}", position + 1),
         false if lacks_snapshot => "a snapshot from which its latest entries can be restored".to_owned(),

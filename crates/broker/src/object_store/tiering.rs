@@ -65,15 +65,18 @@ fn choose<'a>(term: &Term<'_>, topics: &'a mut [TopicStorage]) -> Option<&'a mut
 async fn upload_round(term: &Term<'_>, registry: &SessionRegistry, loader: &Arc<ContentLoader>) -> Result<(), Failure> {
     // The store gets the only copy, so an earlier check is not enough even for a bucket.
     confirm_shared(term).await?;
-    let (mut topics, mut uploads) = (topics(term), FuturesOrdered::new());
+    let mut topics = topics(term);
+    let mut uploads = FuturesOrdered::new();
     for _ in 0..UPLOADS_MAX {
         let Some(topic) = choose(term, &mut topics) else { break };
-        let (log, runs) = (topic.log, read_runs(term, topic).await?);
+        let log = topic.log;
+        let runs = read_runs(term, topic).await?;
         let Some((first, last)) = runs.first().zip(runs.last()) else {
             topic.tierable_bytes = 0;
             continue;
         };
-        let (first, last) = (first.deliveries.first.offset, last.deliveries.last_offset());
+        let first = first.deliveries.first.offset;
+        let last = last.deliveries.last_offset();
         let name = TopicName { log, object: TieredObject { first, last, nonce: runtime::rng().next_u64() } };
         uploads.push_back(upload(term, loader, name, runs));
     }
@@ -91,8 +94,10 @@ async fn upload_round(term: &Term<'_>, registry: &SessionRegistry, loader: &Arc<
 
 /// Takes the runs for one object from the front of `topic`, and changes that as if they were tiered.
 async fn read_runs(term: &Term<'_>, topic: &mut TopicStorage) -> Result<Vec<PendingRun>, Failure> {
-    let (store, mut runs) = (&term.replica.store, Vec::new());
-    let (mut bytes_left, mut work_left) = (term.settings().object_bytes, OBJECT_WORK_MAX);
+    let store = &term.replica.store;
+    let mut runs = Vec::new();
+    let mut bytes_left = term.settings().object_bytes;
+    let mut work_left = OBJECT_WORK_MAX;
     while bytes_left > 0 && work_left > 0 {
         let (read, has_keys) = local_runs(term, topic.log, topic.local_floor, bytes_left).map_err(|error| {
             ReadFailure::record_query(store, &store.state_machine.lock(), &error);
@@ -107,10 +112,10 @@ async fn read_runs(term: &Term<'_>, topic: &mut TopicStorage) -> Result<Vec<Pend
         for run in read {
             let count = run.deliveries.count();
             let bytes = run.deliveries.content_bytes() + count as u64 * MESSAGE_OVERHEAD_BYTES;
-            (topic.local_floor, topic.tierable_bytes) =
-                (run.deliveries.last_offset(), topic.tierable_bytes.saturating_sub(bytes));
-            (bytes_left, work_left) =
-                (bytes_left.saturating_sub(bytes), work_left.saturating_sub(if has_keys { count } else { 1 }));
+            topic.local_floor = run.deliveries.last_offset();
+            topic.tierable_bytes = topic.tierable_bytes.saturating_sub(bytes);
+            bytes_left = bytes_left.saturating_sub(bytes);
+            work_left = work_left.saturating_sub(if has_keys { count } else { 1 });
             runs.push(run);
             if work_left == 0 {
                 break;
@@ -148,7 +153,8 @@ async fn upload(
     };
     // A failed attempt may have left the object on a mount point, where it would be proof of ownership once it is recorded.
     // So in a directory, each attempt needs a new name.
-    let (objects, retry) = (&term.objects.store, term.settings().retry);
+    let objects = &term.objects.store;
+    let retry = term.settings().retry;
     let objects = objects.with_retry(if objects.is_directory() {
         RetryPolicy { timeout: Duration::ZERO, ..retry }
     } else {
@@ -162,7 +168,8 @@ async fn upload(
 fn to_topic_run(run: PendingRun) -> Option<TopicRun> {
     let expires_at = run.expires_at;
     let (deliveries, contents) = into_stored_contents(run)?;
-    let (sizes, first) = (deliveries.sizes().collect(), deliveries.first);
+    let sizes = deliveries.sizes().collect();
+    let first = deliveries.first;
     Some(TopicRun {
         offset: first.offset,
         message: first.message,

@@ -73,7 +73,9 @@ pub(super) async fn repeat<T, F>(term: &Term<'_>, work: Work, mut attempt: impl 
 where
     F: Future<Output = Result<T, Failure>>,
 {
-    let (objects, delay_max, mut backoff) = (term.objects, term.settings().retry.delay_max, Backoff::default());
+    let objects = term.objects;
+    let delay_max = term.settings().retry.delay_max;
+    let mut backoff = Backoff::default();
     loop {
         match report(objects, work, attempt().await) {
             Some(value) => return value,

@@ -27,7 +27,8 @@ pub(super) struct Groups {
 impl Groups {
     /// The groups, from the widest to the narrowest.
     pub fn all(&self) -> [Group; 3] {
-        let (account, address) = (self.account, self.address.clone());
+        let account = self.account;
+        let address = self.address.clone();
         [Group::Namespace(account.map(|it| it.namespace)), Group::User(account), Group::Address(account, address)]
     }
 }

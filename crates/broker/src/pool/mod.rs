@@ -119,7 +119,8 @@ impl FairPool {
         let (wake, mut granted) = oneshot::channel();
         let permit = {
             let mut state = self.0.lock();
-            let (id, units) = (state.new_id(), state.clamp(units));
+            let id = state.new_id();
+            let units = state.clamp(units);
             let waiter = Waiter {
                 holder: holder.clone(),
                 groups: holder.groups(),
@@ -218,7 +219,8 @@ impl State {
 
     /// The connection that would give up its slot in a full pool to a newcomer in `groups`.
     fn slot_victim(&self, groups: &Groups) -> Option<&Holder> {
-        let (own, groups) = (self.held_by(groups), groups.all());
+        let own = self.held_by(groups);
+        let groups = groups.all();
         let is_unfair =
             |group: &Group, units: u64| group.rival_in(&groups).is_some_and(|level| units >= 2 * (own[level] + 1));
         if !self.groups.iter().any(|(group, units)| is_unfair(group, *units))

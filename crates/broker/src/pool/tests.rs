@@ -26,7 +26,8 @@ fn evicted(connections: &[(Holder, PoolPermit)]) -> Vec<usize> {
 
 /// Queues a waiter.
 fn queued(pool: &FairPool, host: &str, units: usize) -> BoxFuture<'static, PoolPermit> {
-    let (pool, holder) = (pool.clone(), holder(host));
+    let pool = pool.clone();
+    let holder = holder(host);
     let mut waiter = async move { pool.acquire(&holder, units).await }.boxed();
     assert!((&mut waiter).now_or_never().is_none(), "the pool is full");
     waiter
@@ -49,7 +50,8 @@ async fn slow_transfers_are_evicted_newest_first_and_keep_half_of_the_pool() {
 #[tokio::test(start_paused = true)]
 async fn eviction_spares_pinned_permits_and_addresses_that_hold_little() {
     let pool = FairPool::new(80);
-    let (greedy, modest) = (fill(&pool, "a", 7, 10).await, fill(&pool, "b", 1, 10).await);
+    let greedy = fill(&pool, "a", 7, 10).await;
+    let modest = fill(&pool, "b", 1, 10).await;
     greedy[6].1.pin();
     assert!(runtime::timeout(SLOW_TRANSFER * 2, queued(&pool, "c", 10)).await.is_err());
     assert_eq!((evicted(&greedy), evicted(&modest)), (vec![5], vec![]));
@@ -72,7 +74,8 @@ async fn trickle_of_input_does_not_prevent_an_eviction() {
 async fn address_that_holds_least_is_served_first_even_if_it_is_not_polled() {
     let pool = FairPool::new(40);
     let mut held = fill(&pool, "a", 4, 10).await;
-    let (mut greedy, modest) = (queued(&pool, "a", 10), queued(&pool, "b", 10));
+    let mut greedy = queued(&pool, "a", 10);
+    let modest = queued(&pool, "b", 10);
     held.pop();
     assert!((&mut greedy).now_or_never().is_none());
     held.pop();

@@ -81,7 +81,8 @@ impl AddressBook {
         let mut known = self.known.lock();
         let known = known.entry(server.name.clone()).or_default();
         if candidate(known).as_ref() != Some(&server.address) {
-            (*candidate(known), known.attempt) = (Some(server.address.clone()), 0);
+            *candidate(known) = Some(server.address.clone());
+            known.attempt = 0;
         }
     }
 
@@ -112,7 +113,8 @@ impl AddressBook {
     /// # Errors
     /// Fails if the connection or the handshake fails or times out.
     pub async fn dial(&self, network: &dyn Network, member: &Member, hello: &Hello) -> Result<PeerLink, LinkError> {
-        let (address, timeout) = (self.address_of(member), self.connect_timeout);
+        let address = self.address_of(member);
+        let timeout = self.connect_timeout;
         let opened = PeerLink::open_within(timeout, network, &member.name, &address, hello).await;
         let opened = opened.unwrap_or_else(|| {
             let text = format!(
@@ -131,7 +133,8 @@ impl AddressBook {
     }
 
     fn warn(&self, member: &Member, address: &str, error: &LinkError) {
-        let (mut known, now) = (self.known.lock(), runtime::now());
+        let mut known = self.known.lock();
+        let now = runtime::now();
         let warned_at = &mut known.entry(member.name.clone()).or_default().warned_at;
         if warned_at.is_none_or(|at| now >= at + WARNING_INTERVAL) {
             *warned_at = Some(now);

@@ -160,7 +160,9 @@ impl StateStore {
             let (applied, membership) = self.applied();
             (changes, CheckpointMeta { applied, membership }, StateSize::of(&state_machine))
         };
-        let (checkpoint, disk, encoded) = (self.checkpoint.clone(), self.disk.clone(), meta.encode());
+        let checkpoint = self.checkpoint.clone();
+        let disk = self.disk.clone();
+        let encoded = meta.encode();
         let flushed = runtime::blocking(move || {
             let needed = Checkpoint::space_needed(&changes).saturating_add(SPARE_BYTES);
             if disk.free_bytes().is_ok_and(|free| free < needed) {
@@ -186,7 +188,8 @@ impl StateStore {
         }
         runtime::probe(Probe::CheckpointWritten);
         *self.stored_size.lock() = size;
-        (*self.stored.lock(), *self.shortage.lock()) = (meta, None);
+        *self.stored.lock() = meta;
+        *self.shortage.lock() = None;
         self.state_machine.lock().changes_durable();
         Ok(())
     }
@@ -220,7 +223,8 @@ impl StateStore {
             return Ok(false);
         }
         let is_catalog_due = self.compact_after.lock().is_none_or(|at| runtime::now() >= at);
-        let (store, started) = (self.clone(), runtime::now());
+        let store = self.clone();
+        let started = runtime::now();
         let step = runtime::blocking(move || {
             store.checkpoint.set_low_on_space(store.disk.free_bytes()? < reserve.saturating_mul(2));
             if store.checkpoint.compact()? {
@@ -345,7 +349,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn send_beyond_the_maximum_waits_until_the_disk_has_space() {
         let (disk, store) = store_on_full_disk(2000).await;
-        let (before, send) = (unflushed(&store), send_to_bob(2));
+        let before = unflushed(&store);
+        let send = send_to_bob(2);
         let mut sending = std::pin::pin!(apply(&store, 4, &send, b"\0"));
         assert!(is_pending_for(2 * RETRY_INTERVAL, sending.as_mut()).await);
         assert_eq!(unflushed(&store), before);

@@ -82,7 +82,8 @@ impl LocalClock {
     pub fn record_applied(&self, stamp: Stamp, term: u64) {
         let mut applied = self.applied.lock();
         if applied.stamp != stamp {
-            (applied.stamp, applied.at_ms) = (stamp, self.uptime_ms(runtime::now()));
+            applied.stamp = stamp;
+            applied.at_ms = self.uptime_ms(runtime::now());
             // Elapsed time starts with the first stamp, so nothing before it can be extrapolated.
             if stamp.elapsed >= applied.elapsed_at(applied.at_ms) || applied.promptest.0 == Time(0) {
                 applied.promptest = (stamp.elapsed, applied.at_ms);

@@ -169,7 +169,8 @@ impl Comparison {
         match majority {
             Some(hash) if hash != own => self.finding = Finding::Diverged(Location { index, is_exact: false }),
             Some(_) => {
-                (self.verified, self.searched_up_to) = (Some(index), index);
+                self.verified = Some(index);
+                self.searched_up_to = index;
                 if !has_diverged {
                     self.finding = Finding::None;
                 }

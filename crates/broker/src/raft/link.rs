@@ -104,7 +104,9 @@ impl FrameReader {
     /// Frees the buffer, if it is empty, until more input arrives.
     pub fn release(&mut self) {
         if self.buffer.is_empty() {
-            (self.buffer, self.is_large, self.is_released) = (BytesMut::new(), false, true);
+            self.buffer = BytesMut::new();
+            self.is_large = false;
+            self.is_released = true;
         }
     }
 
@@ -492,7 +494,8 @@ mod tests {
     #[tokio::test]
     async fn try_send_does_not_block() {
         let (near, mut far) = tokio::io::duplex(3);
-        let (mut writer, mut buffer) = (FrameWriter::new(Box::new(near)), BytesMut::from(&b"hello"[..]));
+        let mut writer = FrameWriter::new(Box::new(near));
+        let mut buffer = BytesMut::from(&b"hello"[..]);
         for _ in 0..2 {
             writer.try_send(&mut buffer);
             assert_eq!(&buffer[..], b"lo");

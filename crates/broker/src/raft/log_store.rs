@@ -264,7 +264,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.failure.track(self.log.put_lazy(MetaKey::Purged, encode(&up_to)))?;
         runtime::probe(Probe::LogPurged);
         runtime::observe(|| Event::LogPurged { up_to: up_to.index });
-        let (log, failure) = (self.log.clone(), self.failure.clone());
+        let log = self.log.clone();
+        let failure = self.failure.clone();
         let mut purging = Box::pin(async move { failure.track(log.purge(up_to.index).await) });
         // The next append may depend on a purge that empties the log.
         if self.log.last() <= Some(up_to.index) {

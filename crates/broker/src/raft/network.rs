@@ -54,7 +54,8 @@ pub struct SpareLinks(Arc<Mutex<BTreeMap<ReplicaId, (PeerLink, Instant)>>>);
 
 impl SpareLinks {
     fn put(&self, peer: ReplicaId, link: PeerLink) {
-        let (spares, expiry) = (self.clone(), runtime::now() + SPARE_LINK_LIFETIME);
+        let spares = self.clone();
+        let expiry = runtime::now() + SPARE_LINK_LIFETIME;
         self.0.lock().insert(peer, (link, expiry));
         runtime::spawn(async move {
             runtime::sleep_until(expiry).await;
@@ -150,10 +151,14 @@ impl PeerNetwork {
             *self.connecting.get_mut() = None;
             return Ok(link);
         }
-        let (NetworkFactory { local, host, addresses, .. }, member, target) = (&self.shared, &self.member, self.target);
+        let NetworkFactory { local, host, addresses, .. } = &self.shared;
+        let member = &self.member;
+        let target = self.target;
         let connecting = self.connecting.get_mut();
         let opened = connecting.get_or_insert_with(|| {
-            let (hello, network, member) = (local.hello(target, purpose), host.network.clone(), member.clone());
+            let hello = local.hello(target, purpose);
+            let network = host.network.clone();
+            let member = member.clone();
             let addresses = addresses.clone();
             Box::pin(async move { addresses.dial(&*network, &member, &hello).await })
         });
@@ -392,7 +397,9 @@ where
     /// Returns the next reply, sending new requests meanwhile. Returns `None` once all requests are sent and answered.
     async fn next(&mut self) -> Option<Reply> {
         loop {
-            let (peer, done, now) = (&*self.network, self.input.is_done(), runtime::now());
+            let peer = &*self.network;
+            let done = self.input.is_done();
+            let now = runtime::now();
             let signals = peer.shared.signals.clone();
             let new_waiters = signals.new_waiters.notified();
             let due = self.deferral.deadline(Demand {
@@ -496,7 +503,8 @@ where
         let (reply, clock): (AppendReply, ClockReading) =
             super::link::decode_payload(&frame.payload).map_err(|e| network(&e))?;
         // A rejection may answer a commit-only update, whose sending time is not recorded.
-        let (signals, target) = (&self.network.shared.signals, self.network.target);
+        let signals = &self.network.shared.signals;
+        let target = self.network.target;
         match (self.in_flight.pop_front(), &reply) {
             (Some(request), AppendReply::Appended(id)) => {
                 let reply_time = runtime::now().saturating_duration_since(request.since);
@@ -536,8 +544,8 @@ impl<S> Drop for AppendStream<'_, S> {
             None => self.network.link = Some(link),
             Some(since) if !self.has_sent_entries && may_still_respond(&link, since) => {
                 runtime::probe(Probe::CancelledHeartbeatKeptConnection);
-                (self.network.link, self.network.abandoned) =
-                    (Some(link), Some(AbandonedRequests { responses, since }));
+                self.network.link = Some(link);
+                self.network.abandoned = Some(AbandonedRequests { responses, since });
             }
             Some(_) => {}
         }

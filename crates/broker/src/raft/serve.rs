@@ -417,7 +417,8 @@ fn superseded(raft: &Raft, gate: &SnapshotGate, term: u64) -> impl Future<Output
         }
         transfer.is_some()
     });
-    let (mut latest, mut metrics) = (gate.latest.subscribe(), raft.server_metrics());
+    let mut latest = gate.latest.subscribe();
+    let mut metrics = raft.server_metrics();
     async move {
         while Some(*latest.borrow_and_update()) == transfer && metrics.borrow_watched().vote.leader_id.term <= term {
             let is_running = tokio::select! {
@@ -456,7 +457,8 @@ async fn receive_snapshot(
     mut superseded: Pin<&mut impl Future<Output = ()>>,
 ) -> io::Result<SealedSnapshot> {
     let mut writer = store.receive().await?;
-    let (mut chunk, mut received) = (None, 0);
+    let mut chunk = None;
+    let mut received = 0;
     loop {
         // The previous chunk is written while the next one arrives. The write is never abandoned, because the caller
         // removes its files.

@@ -129,7 +129,8 @@ impl Signals {
     pub fn update_leader(&self, term: u64, change: impl FnOnce(&mut LeaderSignals)) {
         let (latest, signals) = &mut *self.leader.lock();
         if term > *latest {
-            (*latest, *signals) = (term, LeaderSignals::default());
+            *latest = term;
+            *signals = LeaderSignals::default();
         }
         let before = (signals.refuses, signals.answered_at.is_some());
         if term == *latest {

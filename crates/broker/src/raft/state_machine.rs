@@ -223,9 +223,13 @@ impl StateStore {
         let joint = membership.get_joint_config().len() > 1;
         let zones = state.servers().filter_map(|(name, it)| Some((name.to_string(), it.zone.as_ref()?.to_string())));
         let drained = state.servers().filter(|(_, it)| it.drained).map(|(name, _)| name.to_string());
-        let (zones, drained, max_voters) = (zones.collect(), drained.collect(), state.max_voters().get());
-        let (voters, learners) = (names(true), names(false));
-        let (feature_level, common_level) = (state.feature_level().0, state.common_level().0);
+        let zones = zones.collect();
+        let drained = drained.collect();
+        let max_voters = state.max_voters().get();
+        let voters = names(true);
+        let learners = names(false);
+        let feature_level = state.feature_level().0;
+        let common_level = state.common_level().0;
         Event::Servers {
             index: id.index,
             servers: ServerSet {
@@ -333,10 +337,13 @@ impl StateStore {
         match entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Normal(EntryBody(body)) => {
-                let (repeats, server_changes) = (state_machine.duplicates(), state_machine.server_changes());
-                let (level, common_level) = (state_machine.feature_level(), state_machine.common_level());
+                let repeats = state_machine.duplicates();
+                let server_changes = state_machine.server_changes();
+                let level = state_machine.feature_level();
+                let common_level = state_machine.common_level();
                 let mut effect_log = runtime::wants_entry(id.index).then(Vec::new);
-                let (mut effects, mut wants_digest) = (Vec::new(), false);
+                let mut effects = Vec::new();
+                let mut wants_digest = false;
                 let applied = state_machine.apply_entry(id.index, &body, &mut |effect| {
                     if let Some(effect_log) = &mut effect_log {
                         effect_log.push(format!("{effect:?}"));
@@ -434,7 +441,8 @@ impl StateStore {
     /// # Errors
     /// [`io::ErrorKind::StorageFull`] if it does not grow in time. The leader retries.
     pub(super) async fn wait_for_space(&self) -> io::Result<u64> {
-        let (failed, until) = (*self.snapshot_no_space.lock(), runtime::now() + SPACE_WAIT_TIMEOUT);
+        let failed = *self.snapshot_no_space.lock();
+        let until = runtime::now() + SPACE_WAIT_TIMEOUT;
         loop {
             let free = self.free_bytes().await?;
             let is_waiting = |(before, at): (u64, Instant)| {
@@ -546,7 +554,8 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
         let state = self.0.clone();
         let _writing = state.writing.lock().await;
         let meta = CheckpointMeta { applied: meta.last_log_id, membership: meta.last_membership.clone() };
-        let (meta_id, stored) = (meta.applied, meta.clone());
+        let meta_id = meta.applied;
+        let stored = meta.clone();
         let checkpoint = state.checkpoint.clone();
         // Queries use the old state until the new one is loaded, and must not combine it with the new records.
         state.state_machine.lock().detach_store();

@@ -22,7 +22,8 @@ pub async fn timeout_with_allowance<F: Future>(
     allowance: impl Fn() -> Duration,
     future: F,
 ) -> Result<F::Output, Elapsed> {
-    let (mut future, mut wait) = (pin!(future), deadline.saturating_duration_since(runtime::now()));
+    let mut future = pin!(future);
+    let mut wait = deadline.saturating_duration_since(runtime::now());
     loop {
         let elapsed = match runtime::timeout(wait, future.as_mut()).await {
             Ok(output) => return Ok(output),

@@ -55,8 +55,9 @@ impl RecoveredState {
             None => 1,
         };
         log.put(MetaKey::Boot, frame::encode(&boot)).await?;
-        let (checkpoint_settings, work_limits, identity) =
-            (settings.checkpoint, settings.work_limits, identity.clone());
+        let checkpoint_settings = settings.checkpoint;
+        let work_limits = settings.work_limits;
+        let identity = identity.clone();
         let revokes_credentials = restore_info.is_some_and(|info| info.revokes_credentials);
         let loaded = runtime::blocking(move || {
             let checkpoint = Checkpoint::open_with(disk, checkpoint_settings)?;

@@ -39,7 +39,8 @@ impl Author {
         }
         let mut frame = BytesMut::new();
         Command::ActAs(actor.clone()).put(&mut frame, &[]);
-        let (namespace, principal) = (actor.namespace, Principal::of(actor));
+        let namespace = actor.namespace;
+        let principal = Principal::of(actor);
         Self(Some(Arc::new(Encoded { namespace, principal, frame: frame[..].into() })))
     }
 

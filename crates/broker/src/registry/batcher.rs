@@ -414,7 +414,8 @@ mod tests {
     #[test]
     fn run_counts_one_command_per_message_and_is_never_split() {
         let mut batches = Batcher::new(Origin { replica_id: 1, boot: 1 }, 5);
-        let (producer, sequence) = (restante_proto::Id(7), restante_proto::Sequence(1));
+        let producer = restante_proto::Id(7);
+        let sequence = restante_proto::Sequence(1);
         for count in [2, 3, 1, 9, 2] {
             let sizes = vec![1; count];
             let send = Command::plain_run(
@@ -499,7 +500,8 @@ mod tests {
         for id in [1, 1, 0, 1, 1] {
             batches.push_as(&Author::new(&tenant(id)), &Command::Tick);
         }
-        let (act_as, tick) = (|id| Command::ActAs(tenant(id)), || Command::Tick);
+        let act_as = |id| Command::ActAs(tenant(id));
+        let tick = || Command::Tick;
         let [first, second] = [(); 2].map(|()| batches.next(now()).unwrap());
         assert_eq!(commands(&first), [act_as(1), tick(), tick(), act_as(0), tick(), act_as(1), tick()]);
         assert_eq!(commands(&second), [act_as(1), tick()]);

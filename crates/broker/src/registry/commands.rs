@@ -33,8 +33,8 @@ impl SessionRegistry {
     ) -> (Results, u64) {
         let (task, results) = mpsc::unbounded();
         let mut registry = self.lock();
-        let (uses_reserve, before) =
-            (may_use_reserve && registry.batcher.fits_reserve(author.account()), registry.batcher.total_bytes());
+        let uses_reserve = may_use_reserve && registry.batcher.fits_reserve(author.account());
+        let before = registry.batcher.total_bytes();
         registry.enqueue(ReplyTo::Task(task), author, command, encoded);
         if uses_reserve {
             registry.batcher.move_to_reserve(author.account(), before);

@@ -84,7 +84,8 @@ impl SessionRegistry {
     pub async fn finish_input(&self, inbox: RegistrationId) {
         let (done, finished) = oneshot::channel();
         {
-            let (mut registry, request) = (self.lock(), FinishRequest { done });
+            let mut registry = self.lock();
+            let request = FinishRequest { done };
             let id = registry.consumers.get(&inbox).map(|consumer| consumer.session);
             if let Some(outbox) = id.and_then(|id| registry.session(id)) {
                 outbox.finish_requests.retain(FinishRequest::is_awaited);

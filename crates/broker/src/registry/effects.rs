@@ -62,7 +62,9 @@ impl RegistryState {
                 self.watchers.wake(*registration);
                 if let Some(id) = self.session_of(*registration, *epoch) {
                     self.mark_ready(*registration);
-                    let (registration, epoch, up_to) = (*registration, *epoch, *up_to);
+                    let registration = *registration;
+                    let epoch = *epoch;
+                    let up_to = *up_to;
                     self.reply(id, Reply::Acked { registration, epoch, up_to });
                 }
             }
@@ -76,10 +78,13 @@ impl RegistryState {
             Effect::Withdrawn { registration, offset, .. } => {
                 // Withdrawing a delivered message frees prefetch credit.
                 if let Some(LocalConsumer { session: id, link, next, .. }) = self.consumers.get(registration) {
-                    let (id, epoch, was_delivered) = (*id, link.epoch, offset.0 < *next);
+                    let id = *id;
+                    let epoch = link.epoch;
+                    let was_delivered = offset.0 < *next;
                     self.mark_ready(*registration);
                     if was_delivered {
-                        let (registration, offset) = (*registration, *offset);
+                        let registration = *registration;
+                        let offset = *offset;
                         self.reply(id, Reply::Withdrawn { registration, epoch, offset });
                     }
                 }
@@ -92,7 +97,10 @@ impl RegistryState {
                 if let Some(id) = self.producers.get(&(*principal, *producer)).copied()
                     && self.sessions.get(&id).is_some_and(|session| session.bytes() < OUTBOX_PAUSE_BYTES)
                 {
-                    let (producer, index, sequence, outcome) = (*producer, *index, *sequence, *outcome);
+                    let producer = *producer;
+                    let index = *index;
+                    let sequence = *sequence;
+                    let outcome = *outcome;
                     self.reply(id, Reply::DeliveryReceipt { producer, receipt_index: index, sequence, outcome });
                 }
             }

@@ -63,7 +63,8 @@ impl Drop for OpenPoll<'_> {
     fn drop(&mut self) {
         let mut known = self.pollers.known.lock();
         if let Some(polls) = known.local.get_mut(&self.queue).and_then(|workers| workers.get_mut(&self.label)) {
-            (polls.open, polls.seen_at) = (polls.open - 1, runtime::now());
+            polls.open -= 1;
+            polls.seen_at = runtime::now();
         }
     }
 }
@@ -94,7 +95,9 @@ impl Pollers {
 
     /// Forgets the workers that have stopped polling this server, and returns the others.
     pub fn report(&self) -> Vec<PollerReport> {
-        let (mut known, now, mut report) = (self.known.lock(), runtime::now(), Vec::new());
+        let mut known = self.known.lock();
+        let now = runtime::now();
+        let mut report = Vec::new();
         known.local.retain(|&queue, workers| {
             workers.retain(|_, polls| polls.is_recent(now));
             report.extend(workers.iter().map(|(label, it)| PollerReport {
@@ -112,7 +115,8 @@ impl Pollers {
     pub fn receive(&self, server: Name, mut report: Vec<PollerReport>) {
         report.truncate(POLLERS_MAX + POLLED_QUEUES_MAX);
         report.sort_by_key(|poller| poller.queue);
-        let (mut known, now) = (self.known.lock(), runtime::now());
+        let mut known = self.known.lock();
+        let now = runtime::now();
         known.reported.insert(server, (report, now));
         known.reported.retain(|_, (report, at)| !report.is_empty() && now < *at + REPORT_LIFETIME);
     }
@@ -125,7 +129,8 @@ impl Pollers {
         queue: Id,
         receivers: impl Iterator<Item = (&'a ConsumerLabel, u64)>,
     ) -> Vec<Poller> {
-        let (known, now) = (self.known.lock(), runtime::now());
+        let known = self.known.lock();
+        let now = runtime::now();
         let local = known.local.get(&queue).into_iter().flatten().filter(|(_, polls)| polls.is_recent(now));
         let local = local.map(|(label, polls)| (&self.server, label, polls.open));
         let reports = known.reported.iter().filter(|(_, (_, at))| now < *at + REPORT_LIFETIME);
@@ -183,10 +188,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn polls_and_leases_with_one_label_are_one_worker_and_reports_expire() {
-        let (here, there) = (Pollers::new(name("b")), Pollers::new(name("a")));
+        let here = Pollers::new(name("b"));
+        let there = Pollers::new(name("a"));
         let _polls = [here.open(QUEUE, &label(1)), there.open(QUEUE, &label(1)), there.open(Id(3), &label(9))];
         here.receive(name("a"), there.report());
-        let (mut stats, labels) = (Stats { consumers: 1, ..Stats::default() }, [label(1), label(1), label(2)]);
+        let mut stats = Stats { consumers: 1, ..Stats::default() };
+        let labels = [label(1), label(1), label(2)];
         let workers = here.add_to(&mut stats, QUEUE, labels.iter().map(|label| (label, 2)));
         assert_eq!((stats.consumers, stats.pollers), (3, 2));
         assert_eq!(workers[0], Poller { label: label(1), servers: vec![name("a"), name("b")], polls: 2, in_flight: 4 });

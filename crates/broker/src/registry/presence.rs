@@ -38,7 +38,8 @@ pub(crate) struct PresenceJournal {
 
 impl PresenceJournal {
     pub fn new(limits: &BatchLimits) -> Self {
-        let (capacity, response_events) = (limits.presence_events, limits.response_rows);
+        let capacity = limits.presence_events;
+        let response_events = limits.response_rows;
         Self { capacity, response_events, events: VecDeque::new(), complete_after: None, applied: 0 }
     }
 

@@ -68,7 +68,8 @@ impl InternalProducer {
             opened: SetOnce::new(),
             sends: Mutex::default(),
         });
-        let (this, registry) = (producer.clone(), registry.clone());
+        let this = producer.clone();
+        let registry = registry.clone();
         drop(runtime::spawn(async move {
             let opened = this.propose_open(&registry).await;
             if opened.is_err() {
@@ -139,7 +140,8 @@ impl SessionRegistry {
 
     /// Removes an unusable producer from the pool, unless it has been replaced already.
     pub fn discard_pooled(&self, producer: &Arc<InternalProducer>) {
-        let (producers, key) = (&mut self.pool.lock().producers, (producer.author.principal(), producer.name.clone()));
+        let producers = &mut self.pool.lock().producers;
+        let key = (producer.author.principal(), producer.name.clone());
         if producers.get(&key).is_some_and(|(_, pooled)| Arc::ptr_eq(pooled, producer)) {
             producers.remove(&key);
         }

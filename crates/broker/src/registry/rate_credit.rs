@@ -48,7 +48,8 @@ impl RateCredit {
 
     /// Records a command with `covered` messages that the credit has paid for, and `exempt` ones that cost nothing.
     pub fn on_admitted(&mut self, covered: u64, exempt: u64) {
-        (self.messages, self.exempt) = (self.messages.saturating_sub(covered), self.exempt + exempt);
+        self.messages = self.messages.saturating_sub(covered);
+        self.exempt += exempt;
     }
 }
 
@@ -60,7 +61,8 @@ mod tests {
 
     #[test]
     fn only_paid_sends_behind_a_spent_budget_earn_credit() {
-        let (mut credit, gap) = (RateCredit::default(), SendFailure::Gap { expected: Sequence(5) });
+        let mut credit = RateCredit::default();
+        let gap = SendFailure::Gap { expected: Sequence(5) };
         credit.on_admitted(0, 1);
         credit.on_failure(Id(1), Sequence(6), &gap);
         credit.on_failure(Id(1), Sequence(5), &SendFailure::Unavailable(ErrorCode::Busy));

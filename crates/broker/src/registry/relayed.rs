@@ -61,7 +61,8 @@ pub(crate) struct HeldRuns {
 impl SessionRegistry {
     /// Queues a run for those of its `recipients` that are still connected.
     pub fn deliver_relayed(&self, run: RelayRun, recipients: &[RelayRecipient], metrics: &Metrics) {
-        let (count, relayed) = (run.messages.len() as u64, Relayed::new(run, self.relayed_bytes.clone()));
+        let count = run.messages.len() as u64;
+        let relayed = Relayed::new(run, self.relayed_bytes.clone());
         let mut woken = Vec::with_capacity(recipients.len());
         let mut registry = self.lock();
         let budget = registry.batch_limits.pools.outbox_bytes.max(HELD_BYTES_MAX);
@@ -136,11 +137,13 @@ mod tests {
 
     #[test]
     fn runs_wait_for_the_inbox_and_are_dropped_beyond_the_share() {
-        let (name, metrics) = (Name::new("a").unwrap(), Metrics::default());
+        let name = Name::new("a").unwrap();
+        let metrics = Metrics::default();
         let origin = Origin { replica_id: 1, boot: 1 };
         let registry = SessionRegistry::new(origin, name.clone(), 1 << 20, usize::MAX, Default::default());
         let (id, _) = registry.open_session(ClusterId(1), Author::SERVER).unwrap();
-        let (inbox, epoch) = (Id(1), Epoch(1));
+        let inbox = Id(1);
+        let epoch = Epoch(1);
         let take = |next| {
             let mut registry = registry.lock();
             registry

@@ -96,7 +96,8 @@ impl RegistryState {
             _ => return,
         };
         let is_pushed = matches!(command, Command::Attach(Attach { transport: Transport::Push(_), .. }));
-        let (batch, count) = (self.batcher.next_sequence(), send_count(command));
+        let batch = self.batcher.next_sequence();
+        let count = send_count(command);
         self.routes.push_back(Route { to, batch, principal, awaited, count, is_pushed, closed_by_client: false });
     }
 

@@ -188,7 +188,9 @@ mod tests {
         let origin = Origin { replica_id: 1, boot: 1 };
         let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 64 << 20, 1, BatchLimits::default());
         let (id, _) = registry.open_session(ClusterId(1), Author::SERVER).unwrap();
-        let (producer, sequence, confirmed) = (Id(1), Sequence(2), Sequence(0));
+        let producer = Id(1);
+        let sequence = Sequence(2);
+        let confirmed = Sequence(0);
         let run = Command::plain_run(
             producer,
             sequence,

@@ -46,7 +46,8 @@ fn apply(registry: &SessionRegistry) -> Vec<String> {
 }
 
 fn request_attach(registry: &SessionRegistry, id: SessionId) {
-    let (request_id, expected) = (REQUEST_ID, Epoch(0));
+    let request_id = REQUEST_ID;
+    let expected = Epoch(0);
     submit(registry, id, &Attach::inbox(request_id, "bob", "a", 1).at(expected));
     apply(registry);
 }
@@ -231,7 +232,8 @@ fn delivery_receipt_wakes_only_watchers_of_its_producer() {
 const PRODUCER: Id = Id(9);
 
 fn run_of(sequence: u64, count: u32) -> Command<'static> {
-    let (to, sizes) = (Target::Client("bob"), vec![0; count as usize]);
+    let to = Target::Client("bob");
+    let sizes = vec![0; count as usize];
     Command::plain_run(PRODUCER, Sequence(sequence), Sequence(0), to, sizes)
 }
 
@@ -240,7 +242,8 @@ fn accepted(offset: u64) -> SendAck {
 }
 
 fn sent(origin: Origin, sequence: u64, count: u32, result: Result<SendAck, SendFailure>) -> Effect {
-    let (principal, sequence) = (Principal(0), Sequence(sequence));
+    let principal = Principal(0);
+    let sequence = Sequence(sequence);
     Effect::Sent { origin, principal, producer: PRODUCER, sequence, count, result, duplicate: false }
 }
 
@@ -311,7 +314,8 @@ async fn abandoned_producer_is_closed_once_opened() {
 
 #[test]
 fn pooled_sends_are_limited_and_confirm_the_applied_ones() {
-    let ((registry, _), mut sends) = (attaching_session(), producer_pool::Sends::default());
+    let (registry, _) = attaching_session();
+    let mut sends = producer_pool::Sends::default();
     let mut send = || {
         let (sequence, confirmed) = sends.next(&registry, 2)?;
         sends.in_flight.push_back(registry.lock().batcher.push(&Command::Tick));
@@ -328,7 +332,11 @@ const CONSUMER: Id = Id(11);
 fn consuming_session(registry: &SessionRegistry, connection: u32) -> SessionId {
     let (id, _) = registry.open_session(ClusterId(1), Author::SERVER).expect("server is available");
     replies(registry, id);
-    let (request_id, queue, server, resumes, lease_ms) = (6, "jobs", "a", None, None);
+    let request_id = 6;
+    let queue = "jobs";
+    let server = "a";
+    let resumes = None;
+    let lease_ms = None;
     let command = Command::Attach(Attach {
         resumes,
         connection,

@@ -40,7 +40,8 @@ impl ClusterClock {
     /// local wall clock counts too, as far as earlier stamps and the monotonic clock confirm it. Until
     /// [`Self::set_synchronized`], all stamps may be arbitrarily old, and it counts in full.
     pub fn utc(&self) -> Timestamp {
-        let (recent, mut wall) = (self.recent(), Timestamp(runtime::unix_millis()));
+        let recent = self.recent();
+        let mut wall = Timestamp(runtime::unix_millis());
         if self.is_synchronized.load(Ordering::Acquire) {
             let elapsed = self.local.applied().elapsed_at(self.local.uptime_ms(runtime::now()));
             wall = wall.min(recent.utc.plus_ms(elapsed.0.saturating_sub(recent.elapsed.0)));
@@ -117,7 +118,8 @@ impl Replica {
         let (_, clock) = leading.get_or_insert_with(|| (term, MajorityClock::new(applied.stamp)));
         let report_of = |id: ReplicaId| {
             let sample = self.signals.clock_sample(id)?;
-            let (sent_ms, received_ms) = (local.uptime_ms(sample.sent), local.uptime_ms(sample.received));
+            let sent_ms = local.uptime_ms(sample.sent);
+            let received_ms = local.uptime_ms(sample.received);
             Some((id, Report { reading: sample.reading, sent_ms, received_ms }))
         };
         let mut reports: Vec<_> = voters.iter().copied().filter_map(report_of).collect();

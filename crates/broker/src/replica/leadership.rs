@@ -30,7 +30,9 @@ pub(crate) struct Control {
 
 impl Control {
     pub fn new() -> Self {
-        let (requested_leader, is_stopping, statuses_sent) = Default::default();
+        let requested_leader = Default::default();
+        let is_stopping = Default::default();
+        let statuses_sent = Default::default();
         Self { verdict: watch(Arc::default()).0, requested_leader, is_stopping, statuses_sent }
     }
 
@@ -90,8 +92,10 @@ impl Replica {
     /// for connections and statuses do not grow with the round trip.
     pub fn slow_link(&self) -> Option<String> {
         let slowest = self.signals.peers.lock().values().max_by_key(|peer| peer.round_trip()).cloned()?;
-        let (round_trip, server) = (slowest.round_trip(), slowest.server?.name);
-        let (round_trip_ms, timeout_ms) = (round_trip.as_millis(), self.settings.election_timeout.0.as_millis());
+        let round_trip = slowest.round_trip();
+        let server = slowest.server?.name;
+        let round_trip_ms = round_trip.as_millis();
+        let timeout_ms = self.settings.election_timeout.0.as_millis();
         (round_trip_ms * 4 > timeout_ms).then(|| {
             format!(
                 "the round trip to {server} is {round_trip_ms} ms, too long for an election timeout of {timeout_ms} ms; \

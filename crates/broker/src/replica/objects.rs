@@ -92,8 +92,17 @@ pub(crate) struct Objects {
 
 impl Objects {
     pub fn new(store: Store, location: String, is_restored: bool) -> Self {
-        let (failures, findings, gaps, backed_up, samples) = Default::default();
-        let (ownership, announcing, is_stopping, retry_now, maintain_now, advanced_at) = Default::default();
+        let failures = Default::default();
+        let findings = Default::default();
+        let gaps = Default::default();
+        let backed_up = Default::default();
+        let samples = Default::default();
+        let ownership = Default::default();
+        let announcing = Default::default();
+        let is_stopping = Default::default();
+        let retry_now = Default::default();
+        let maintain_now = Default::default();
+        let advanced_at = Default::default();
         Self {
             store,
             location,
@@ -125,7 +134,9 @@ impl Objects {
 
     /// Records that entries up to `applied` have been applied. Call it regularly.
     pub fn sample(&self, applied: u64) {
-        let (mut samples, now, backed_up) = (self.samples.lock(), runtime::now(), self.backed_up());
+        let mut samples = self.samples.lock();
+        let now = runtime::now();
+        let backed_up = self.backed_up();
         while samples.pop_front_if(|(index, _)| *index <= backed_up).is_some() {}
         if samples.len() == SAMPLES_MAX {
             // A sample stands for the entries up to its index, so the later one of a pair takes the earlier time.

@@ -61,7 +61,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn many_scans_of_one_namespace_delay_another_by_one_turn() {
         TestRuntime::install(1);
-        let (turns, order) = (ScanTurns::default(), parking_lot::Mutex::new(Vec::new()));
+        let turns = ScanTurns::default();
+        let order = parking_lot::Mutex::new(Vec::new());
         let scan = async |(namespace, user)| {
             turns.take(Account::numbered(namespace, user)).await.spend(WorkBudget::STEP);
             order.lock().push(namespace);

@@ -32,11 +32,13 @@ impl Replica {
             let is = |server: &&(Name, ServerEntry)| server.0 == member.name && server.1.replica_id == Some(id);
             listed.iter().find(is).map_or(&member.address, |(_, server)| &server.address).clone()
         };
-        let (skews, verdict) = (self.clock_skews(), self.verdict());
+        let skews = self.clock_skews();
+        let verdict = self.verdict();
         let mut rows: Vec<ServerInfo> = Vec::new();
         for (&id, member) in membership.nodes() {
             let me = id == self.me.replica_id;
-            let (reachable, peer) = (me || verdict.reaches(id), verdict.peers.get(&id).cloned().unwrap_or_default());
+            let reachable = me || verdict.reaches(id);
+            let peer = verdict.peers.get(&id).cloned().unwrap_or_default();
             let matched = metrics.replication.as_ref().and_then(|r| r.get(&id)).cloned().flatten();
             let lag = metrics
                 .replication
@@ -173,7 +175,9 @@ mod tests {
     #[test]
     fn new_replica_votes_only_after_the_change_completes() {
         let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<ReplicaId>>();
-        let (before, after, none) = (set(&[1, 2, 3]), set(&[1, 3, 9]), set(&[]));
+        let before = set(&[1, 2, 3]);
+        let after = set(&[1, 3, 9]);
+        let none = set(&[]);
         let votes = |configs: &[&BTreeSet<ReplicaId>]| intersection(configs.iter().copied());
         assert_eq!(votes(&[&before, &before, &after]), set(&[1, 3]), "an uncommitted joint configuration");
         assert_eq!(votes(&[&none, &before, &after]), set(&[1, 3]), "no committed configuration is known");

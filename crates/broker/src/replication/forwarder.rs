@@ -27,7 +27,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 pub(crate) async fn run_forwarder(replica: Arc<Replica>, registry: Arc<SessionRegistry>, proposer: Arc<Proposer>) {
     let mut leader = replica.leader();
     loop {
-        let (current, term) = (leader.current(), leader.term());
+        let current = leader.current();
+        let term = leader.term();
         let forwarding = async {
             let Some(to) = current else { return std::future::pending().await };
             Forwarder { replica: &replica, registry: &registry, proposer: &proposer, to, term, address: None }
@@ -117,7 +118,8 @@ impl Forwarder<'_> {
             return Err(LinkError::Protocol(format!("the leader's replica id {} is not in the membership", self.to)));
         };
         self.expect_answer(runtime::now());
-        let (hello, address) = (me.hello(self.to, Purpose::Forward), addresses.address_of(&member));
+        let hello = me.hello(self.to, Purpose::Forward);
+        let address = addresses.address_of(&member);
         let opened = addresses.dial(&*host.network, &member, &hello).await;
         match &opened {
             Ok(_) => self.address = Some(address),
@@ -133,7 +135,8 @@ impl Forwarder<'_> {
     /// Passes batches to the local proposer, or to `connection` if the leader is remote, until that fails. `is_retry`
     /// is set if the previous connection attempt or ping got no reply from the leader.
     async fn forward(&self, mut connection: Option<Connection>, is_retry: bool) -> Interruption {
-        let (replica, registry) = (self.replica, self.registry);
+        let replica = self.replica;
+        let registry = self.registry;
         // The oldest batch in flight and when it became the oldest.
         let mut oldest: Option<(u64, Instant)> = None;
         let mut has_answered = false;
@@ -226,7 +229,9 @@ impl Forwarder<'_> {
 
     fn record_answer(&self) {
         self.replica.signals.update_leader(self.term, |leader| {
-            (leader.answered_at, leader.answer_due, leader.refuses) = (Some(runtime::now()), None, false);
+            leader.answered_at = Some(runtime::now());
+            leader.answer_due = None;
+            leader.refuses = false;
         });
     }
 

@@ -103,7 +103,8 @@ impl ReadIndex {
 pub(crate) async fn run_read_index(replica: Arc<Replica>, reads: Arc<ReadIndex>) {
     let mut leader = replica.leader();
     loop {
-        let (current, term) = (leader.current(), leader.term());
+        let current = leader.current();
+        let term = leader.term();
         let serve = async {
             let Some(leader) = current else { return std::future::pending().await };
             let Err(error) = run_rounds(&replica, &reads, leader, term).await;
@@ -205,7 +206,8 @@ fn confirm(replica: &Arc<Replica>) -> BoxFuture<'static, io::Result<u64>> {
 async fn wait_for_acks(replica: &Replica, term: u64, since: Instant) {
     let has_acked = |id: ReplicaId| id == replica.me.replica_id || replica.signals.has_acked_since(id, term, since);
     loop {
-        let (acked, stored) = (replica.signals.acked.notified(), replica.membership());
+        let acked = replica.signals.acked.notified();
+        let stored = replica.membership();
         let configs = stored.membership().get_joint_config();
         if configs.iter().all(|voters| voters.iter().filter(|id| has_acked(**id)).count() > voters.len() / 2) {
             return;

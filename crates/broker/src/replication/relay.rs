@@ -54,7 +54,8 @@ pub(crate) struct RelayLinks {
 impl RelayLinks {
     /// Whether the links to all `servers` are open. Those that are not are opened in the background.
     pub fn ensure_open(&self, servers: impl Iterator<Item = ReplicaId>) -> bool {
-        let (mut outgoing, mut are_open) = (self.outgoing.lock(), true);
+        let mut outgoing = self.outgoing.lock();
+        let mut are_open = true;
         for server in servers {
             let link = outgoing.entry(server).or_insert_with(|| {
                 self.wanted.notify_one();

@@ -81,7 +81,8 @@ pub(super) fn shorten_batch(state: &StateMachine, batch: &mut Batch) {
             None => frame::put(&mut shortened, frame.kind, &(), &frame.payload),
         }
     }
-    (batch.header.bytes, batch.frames) = (shortened.len() as u32, shortened.freeze());
+    batch.header.bytes = shortened.len() as u32;
+    batch.frames = shortened.freeze();
 }
 
 fn frames(batch: &Batch) -> impl Iterator<Item = Frame> + use<> {

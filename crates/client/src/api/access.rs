@@ -153,7 +153,8 @@ impl Access {
     /// # Errors
     /// `NotFound`, or `InvalidSetting` unless the password has 8 to 1024 bytes.
     pub async fn set_password(&self, user: &str, password: Option<&str>) -> Result<(), Error> {
-        let (min, max) = (limits::PASSWORD_BYTES_MIN, limits::PASSWORD_BYTES_MAX);
+        let min = limits::PASSWORD_BYTES_MIN;
+        let max = limits::PASSWORD_BYTES_MAX;
         if password.is_some_and(|password| !(min..=max).contains(&password.len())) {
             return Err(ErrorCode::InvalidSetting(format!("a password has {min} to {max} bytes")).into());
         }
@@ -290,7 +291,9 @@ impl Access {
         }
         let mut random = [0; 32];
         runtime::rng().fill_bytes(&mut random);
-        let (user, secret, description) = (Name::new(user)?, Secret::token(random), description.to_owned());
+        let user = Name::new(user)?;
+        let secret = Secret::token(random);
+        let description = description.to_owned();
         let request = AdminRequest::CreateToken { user, token: secret.clone(), description, expires_at };
         match self.client.request(|session, now, token| session.admin_request(now, request, token)).await? {
             Response::Operated(Outcome::TokenCreated(id)) => Ok(NewToken { id, secret }),

@@ -133,7 +133,8 @@ impl Backup {
     /// [`BackupError::Client`] or [`BackupError::Damaged`]. The download cannot continue after an error.
     pub async fn next(&mut self) -> Result<Option<Bytes>, BackupError> {
         while self.summary.is_none() {
-            let (id, from) = (self.id, self.offset);
+            let id = self.id;
+            let from = self.offset;
             match self.client.request(|session, now, token| session.read_backup(now, id, from, token)).await? {
                 Response::BackupPart { bytes, last, .. } if bytes.is_empty() && !last => {}
                 Response::BackupPart { offset, bytes, last } => {

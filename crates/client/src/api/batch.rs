@@ -82,7 +82,8 @@ impl Producer {
                 match self.send_part(&to, rest).await {
                     Ok((part, count)) => {
                         acks.parts.push_back(part);
-                        (rest, unsent) = (&rest[count..], unsent - count);
+                        rest = &rest[count..];
+                        unsent -= count;
                     }
                     Err(error) if acks.parts.is_empty() => return Err(error),
                     Err(error) => {
@@ -176,7 +177,10 @@ impl BatchError {
 
 impl fmt::Display for BatchError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (mut accepted, mut unknown, mut rejected, mut not_sent) = (0usize, 0usize, 0usize, 0usize);
+        let mut accepted = 0usize;
+        let mut unknown = 0usize;
+        let mut rejected = 0usize;
+        let mut not_sent = 0usize;
         for outcome in &self.outcomes {
             match outcome {
                 Ok(_) => accepted += 1,

@@ -78,7 +78,12 @@ impl Queue {
 
 impl BulkAction {
     fn new(queue: &Queue, action: JobAction) -> Self {
-        let (filter, counts, as_of, found, next, progress) = Default::default();
+        let filter = Default::default();
+        let counts = Default::default();
+        let as_of = Default::default();
+        let found = Default::default();
+        let next = Default::default();
+        let progress = Default::default();
         Self { queue: queue.clone(), action, filter, counts, as_of, found, next, progress }
     }
 
@@ -102,7 +107,8 @@ impl BulkAction {
     pub async fn step(&mut self) -> Result<bool, Error> {
         if self.found.is_empty() && self.next.is_some() {
             let page = self.queue.search_once(&self.filter, self.next, PAGE_SIZE).await?;
-            (self.found, self.next) = (page.jobs.iter().map(|job| job.info.id).collect(), page.next);
+            self.found = page.jobs.iter().map(|job| job.info.id).collect();
+            self.next = page.next;
         }
         if !self.found.is_empty() {
             let change = JobChange {

@@ -106,7 +106,8 @@ impl Client {
         let settings = settings.bounded();
         let mut seed = [0; 32];
         runtime::rng().fill_bytes(&mut seed);
-        let (timeout, close_timeout) = (settings.timeout, settings.close_timeout);
+        let timeout = settings.timeout;
+        let close_timeout = settings.close_timeout;
         let dialer = Dialer::new(&settings, host.network)?;
         let shared = Arc::new(Shared::new(ClientSession::new(settings, seed), runtime::now));
         let (sender, server) = watch(None);
@@ -123,7 +124,9 @@ impl Client {
 
     /// Waits for `work`, or returns `None` after the request timeout and its extensions.
     pub(super) async fn within_timeout<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        let (mut work, mut wait, mut deadline) = (std::pin::pin!(work), self.timeout, None);
+        let mut work = std::pin::pin!(work);
+        let mut wait = self.timeout;
+        let mut deadline = None;
         loop {
             if let Ok(output) = runtime::timeout(wait, work.as_mut()).await {
                 return Some(output);

@@ -219,7 +219,8 @@ impl Consumer {
     /// # }
     /// ```
     pub async fn next_batch(&mut self, max: usize) -> Option<Result<DeliveryBatch, Error>> {
-        let (key, mut batch) = (self.attachment.key, Vec::new());
+        let key = self.attachment.key;
+        let mut batch = Vec::new();
         let first = poll_fn(|context| {
             self.attachment.shared.with_lazy_time(|state, now| {
                 let first = ready!(self.take(state, now, context));

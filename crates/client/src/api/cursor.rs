@@ -114,7 +114,8 @@ impl CursorGuard {
     /// Acks up to an offset and sends the commit at once.
     pub(super) fn commit(&self, up_to: Offset) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         self.state.ack(up_to, up_to);
-        let (state, (target, response)) = (Arc::clone(&self.state), self.state.send_commit(false));
+        let state = Arc::clone(&self.state);
+        let (target, response) = self.state.send_commit(false);
         async move { state.on_commit(target, response.await) }
     }
 
@@ -158,7 +159,8 @@ impl CursorState {
         progress.held = None;
         match result {
             Ok(()) | Err(Error::LeaseEnded(LeaseStatus::Acked)) => {
-                (progress.acked, progress.committed) = (progress.acked.max(offset), progress.committed.max(offset));
+                progress.acked = progress.acked.max(offset);
+                progress.committed = progress.committed.max(offset);
             }
             Err(Error::LeaseEnded(LeaseStatus::Expired)) => self.fenced.store(true, Relaxed),
             // Acks of later messages were made in the belief that this one would succeed.
@@ -209,7 +211,8 @@ impl AckTarget for CursorState {
     }
 
     fn ack_and_send(self: Arc<Self>, offset: Offset, results: Vec<(Address, Message)>) -> Result<Settling, Error> {
-        let (sender, ack) = (sender_name(None)?, Delivered::Cursor { cursor: self.id.clone(), offset });
+        let sender = sender_name(None)?;
+        let ack = Delivered::Cursor { cursor: self.id.clone(), offset };
         // One at a time: if the first of two were rejected, the second would still pass its message.
         match &mut self.progress.lock().held {
             Some(held) => return Err(Error::Unsettled { offset: *held }),

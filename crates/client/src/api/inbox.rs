@@ -43,7 +43,8 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`] with `NotRegistered`, `InvalidSetting` or `NoSuchDeadLetterQueue`, or a timeout.
     pub async fn set_inbox_retry(&self, name: &str, options: impl Into<RetryOptions>) -> Result<(), Error> {
-        let (client, settings) = (Name::new(name)?, options.into().into_changes()?);
+        let client = Name::new(name)?;
+        let settings = options.into().into_changes()?;
         self.operate(Operation::UpdateInboxRetry { client, settings }).await.map(drop)
     }
 

@@ -248,7 +248,8 @@ impl Job {
 
     /// Returns a handle for a handler that does not settle the job itself.
     pub fn context(&self) -> JobContext {
-        let (delivery, source) = (self.delivery.clone(), Arc::clone(&self.source));
+        let delivery = self.delivery.clone();
+        let source = Arc::clone(&self.source);
         JobContext { delivery, lease: self.lease, source, interrupted: self.interrupted() }
     }
 
@@ -318,7 +319,8 @@ impl Job {
     ///
     /// A result of more than 256 KiB fails with [`Error::TooLarge`], and the [`AckAndSendError`] gives the job back.
     pub fn complete(mut self, result: impl Into<Bytes>) -> AckAndSendFuture {
-        let (result, max): (Bytes, _) = (result.into(), limits::JOB_RESULT_BYTES_MAX);
+        let result: Bytes = result.into();
+        let max = limits::JOB_RESULT_BYTES_MAX;
         if result.len() > max {
             return self.give_back(Error::TooLarge { part: "result", bytes: result.len(), max });
         }
@@ -489,7 +491,8 @@ impl Job {
             Err(error) => return self.give_back(error),
         };
         self.on_drop = OnDrop::Nothing;
-        let (Source { shared, sender, .. }, LeaseId { consumer, tag }) = (&*self.source, self.lease);
+        let Source { shared, sender, .. } = &*self.source;
+        let LeaseId { consumer, tag } = self.lease;
         let ack = Delivered::Lease { consumer, tag };
         let response = shared.request(|session, _, token| session.ack_and_send(sender, ack, &results, is_reply, token));
         AckAndSendFuture { outcome: AckFuture::new(Ok(response)), job: Some(self) }

@@ -165,7 +165,8 @@ impl JobHandle {
     /// # Errors
     /// The same as [`JobHandle::wait_for`].
     pub async fn follow(&self, limit: Duration) -> Result<JobInfo, Error> {
-        let (started, mut job) = (runtime::now(), self.clone());
+        let started = runtime::now();
+        let mut job = self.clone();
         let left = || limit.saturating_sub(runtime::now().saturating_duration_since(started));
         loop {
             let info = job.wait_for(left()).await?;

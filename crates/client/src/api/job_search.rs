@@ -62,7 +62,8 @@ impl Queue {
 
     /// Counts the jobs that [`Queue::search`] would list.
     pub async fn count(&self, filter: &JobFilter) -> Result<JobCounts, Error> {
-        let (mut sums, mut from) = (BTreeMap::<_, u64>::new(), None);
+        let mut sums = BTreeMap::<_, u64>::new();
+        let mut from = None;
         loop {
             let page = self.search_once(filter, from, 0).await?;
             for JobCount { task, state, error, jobs } in page.counts {

@@ -102,7 +102,8 @@ impl Presence {
                 return Ok(change);
             }
             if let Some((up_to, query)) = &mut self.resync {
-                let (up_to, rows) = (*up_to, query.await);
+                let up_to = *up_to;
+                let rows = query.await;
                 self.resync = None;
                 self.changes = changes(&mut self.known, rows?);
                 self.since = Some(up_to);
@@ -218,7 +219,8 @@ mod tests {
     #[test]
     fn each_change_is_reported_once_and_deregistration_precedes_reregistration() {
         let mut known = BTreeMap::new();
-        let (alice, bob) = (row("alice", 1, "a", false), row("bob", 2, "a", true));
+        let alice = row("alice", 1, "a", false);
+        let bob = row("bob", 2, "a", true);
         let reported = changes(&mut known, vec![alice.clone(), bob.clone()]);
         assert_eq!(
             reported,
@@ -229,7 +231,8 @@ mod tests {
             ]
         );
         assert!(changes(&mut known, vec![alice.clone(), bob.clone()]).is_empty());
-        let (here, moved) = (row("alice", 1, "a", true), row("bob", 2, "b", false));
+        let here = row("alice", 1, "a", true);
+        let moved = row("bob", 2, "b", false);
         let reported = changes(&mut known, vec![here.clone(), moved.clone()]);
         let from = Name::new("a").expect("a name");
         assert_eq!(

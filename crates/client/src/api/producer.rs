@@ -97,7 +97,9 @@ impl Client {
     /// Those of [`Producer::send_to`] or a timeout if nothing was sent, and otherwise [`Error::Send`]. That is
     /// [`SendError::Unknown`] if the publish ack takes longer than the request timeout.
     pub async fn send_to(&self, to: impl Into<Recipients>, message: impl Into<Message>) -> Result<PublishAck, Error> {
-        let (shared, name, timeout) = (&self.handle.0, sender_name(None)?, self.timeout());
+        let shared = &self.handle.0;
+        let name = sender_name(None)?;
+        let timeout = self.timeout();
         let key = shared.with_lazy_time(|state, _| state.session.implicit_producer(&name))?;
         let producer = Producer { client: self.clone(), name, key, open: false };
         let mut is_queued = false;
@@ -213,7 +215,8 @@ impl Producer {
         to: impl Into<Recipients>,
         message: impl Into<Message>,
     ) -> Result<PublishAckFuture, Error> {
-        let (to, message) = (to.into(), message.into());
+        let to = to.into();
+        let message = message.into();
         let (token, _, sequence) = self.enqueue(&to, &message, false).await?;
         Ok(PublishAckFuture { shared: Arc::clone(self.shared()), token: Some(token), sequence })
     }
@@ -244,7 +247,8 @@ impl Producer {
         to: impl Into<Recipients>,
         message: impl Into<Message>,
     ) -> Result<TrackedSend, Error> {
-        let (to, message) = (to.into(), message.into());
+        let to = to.into();
+        let message = message.into();
         let (token, delivered, sequence) = self.enqueue(&to, &message, true).await?;
         let shared = self.shared();
         Ok(TrackedSend {

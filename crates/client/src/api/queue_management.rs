@@ -85,7 +85,8 @@ impl Queue {
     /// # Errors
     /// The same as [`Queue::update`].
     pub async fn create(&self, options: impl Into<QueueOptions>) -> Result<bool, Error> {
-        let (queue, settings) = (self.name()?, options.into().into_changes()?);
+        let queue = self.name()?;
+        let settings = options.into().into_changes()?;
         Ok(self.client.operate(Operation::CreateQueue { queue, settings }).await? == Outcome::Created)
     }
 
@@ -94,7 +95,8 @@ impl Queue {
     /// # Errors
     /// [`Error::Rejected`] with `InvalidSetting`, `NoSuchDeadLetterQueue` or `DeadLetterCycle`.
     pub async fn update(&self, options: impl Into<QueueOptions>) -> Result<(), Error> {
-        let (queue, settings) = (self.name()?, options.into().into_changes()?);
+        let queue = self.name()?;
+        let settings = options.into().into_changes()?;
         self.client.operate(Operation::UpdateQueue { queue, settings }).await.map(drop)
     }
 
@@ -178,7 +180,9 @@ impl Queue {
     /// [`Error::Rejected`] with `NoSuchMessage`, `MessageLeased`, or `LogReplaced` if the bookmark belongs to an earlier
     /// queue of this name.
     pub async fn delete_message(&self, message: Bookmark) -> Result<(), Error> {
-        let (queue, id, offset) = (self.name()?, Some(message.log), message.after);
+        let queue = self.name()?;
+        let id = Some(message.log);
+        let offset = message.after;
         self.client.operate(Operation::DeleteMessage { queue, id, offset }).await.map(drop)
     }
 
@@ -188,8 +192,11 @@ impl Queue {
     /// Each message moves atomically. After an error or a cancellation, call this again to move the rest. Once a
     /// message has moved, a rejection is reported as the cause of an [`Error::Unknown`].
     pub async fn redrive(&self, to: Option<&str>) -> Result<Redriven, Error> {
-        let (queue, to) = (self.name()?, to.map(Name::new).transpose()?);
-        let (mut total, mut from, mut up_to) = (Redriven::default(), Offset(0), None);
+        let queue = self.name()?;
+        let to = to.map(Name::new).transpose()?;
+        let mut total = Redriven::default();
+        let mut from = Offset(0);
+        let mut up_to = None;
         loop {
             let step = Operation::Redrive { queue: queue.clone(), to: to.clone(), from, up_to };
             let outcome = self.client.operate(step).await;
@@ -198,14 +205,16 @@ impl Queue {
             total =
                 Redriven { moved: total.moved.saturating_add(moved), skipped: total.skipped.saturating_add(skipped) };
             let Some(next) = next else { return Ok(total) };
-            (from, up_to) = (next.0, Some(next.1));
+            from = next.0;
+            up_to = Some(next.1);
         }
     }
 
     /// Subscribes the queue to a topic or a filter, so that its consumers share the messages that are published there.
     /// Otherwise like [`Client::subscribe_with`].
     pub async fn subscribe(&self, filter: &str, when_full: WhenFull) -> Result<(), Error> {
-        let (queue, filter) = (self.name()?, parse_filter(filter)?);
+        let queue = self.name()?;
+        let filter = parse_filter(filter)?;
         self.client
             .operate(Operation::Subscribe { subscriber: Address::Queue(queue), filter, when_full })
             .await
@@ -214,7 +223,8 @@ impl Queue {
 
     /// Removes the subscription to a topic or a filter, if there is one.
     pub async fn unsubscribe(&self, filter: &str) -> Result<(), Error> {
-        let (queue, filter) = (self.name()?, parse_filter(filter)?);
+        let queue = self.name()?;
+        let filter = parse_filter(filter)?;
         self.client.operate(Operation::Unsubscribe { subscriber: Address::Queue(queue), filter }).await.map(drop)
     }
 

@@ -224,7 +224,8 @@ impl TopicReader {
     fn set_page(&mut self, page: Page) {
         let cursor = self.cursor.as_ref().map(|cursor| cursor.id().clone());
         let fetch = fetch(self.client.clone(), self.topic.clone(), page.next, cursor);
-        (self.page, self.ahead) = (page, Some(maybe_done(Box::pin(fetch) as BoxFuture<'static, _>)));
+        self.page = page;
+        self.ahead = Some(maybe_done(Box::pin(fetch) as BoxFuture<'static, _>));
     }
 
     /// Like [`Self::set_page`], and sends the read, so that the server works on it while the application reads `page`.
@@ -260,7 +261,8 @@ impl TopicReader {
             match fetched {
                 Some(Ok(Fetched::Page(page))) => self.turn_to(page),
                 Some(Ok(Fetched::Moved(cursor, to))) => {
-                    (self.cursor, self.position) = (Some(cursor), to);
+                    self.cursor = Some(cursor);
+                    self.position = to;
                     self.turn_to(Page { end: self.page.end, ..Page::empty(to) });
                     return Poll::Ready(Some(Ok(TopicEvent::Moved(to))));
                 }

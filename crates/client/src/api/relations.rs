@@ -65,7 +65,8 @@ impl Message {
     /// ```no_run
     /// # use restante_client::{Client, Error, Message, Wait};
     /// # async fn example(client: Client) -> Result<(), Error> {
-    /// let (albums, photos) = (client.queue("albums"), client.queue("photos"));
+    /// let albums = client.queue("albums");
+    /// let photos = client.queue("photos");
     /// let join = Message::new("holiday").wait(Wait { expects: 2, ..Wait::default() });
     /// let album = albums.job(albums.send(join).await?.id);
     /// for photo in ["beach.jpg", "hotel.jpg"] {

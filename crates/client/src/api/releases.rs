@@ -77,7 +77,8 @@ impl ReleaseHandle {
         options: QueueOptions,
         defaults: Option<QueueOptions>,
     ) -> Result<bool, Error> {
-        let (settings, defaults) = (options.into_changes()?, defaults.map(QueueOptions::into_changes).transpose()?);
+        let settings = options.into_changes()?;
+        let defaults = defaults.map(QueueOptions::into_changes).transpose()?;
         Ok(self.change(ReleaseChange::Queue { queue: Name::new(queue)?, settings, defaults }).await?
             != Outcome::Superseded)
     }

@@ -77,7 +77,8 @@ impl Requester {
     /// [`Error::Rejected`] if `from` is not registered, or a timeout.
     pub async fn open(client: &Client, from: &str) -> Result<Self, Error> {
         let (producer, clock) = futures::join!(client.open_producer(from), ClusterClock::read(client));
-        let (producer, clock) = (producer?, clock?);
+        let producer = producer?;
+        let clock = clock?;
         let replies = client.register_any(&reply_name(producer.name(), runtime::rng().next_u64())?).await?;
         let consumer = client.consume_any(replies.name.clone(), REPLY_PREFETCH).await?;
         Ok(Self { client: client.clone(), producer, replies, consumer, clock, requests_sent: 0 })

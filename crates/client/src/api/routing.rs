@@ -24,7 +24,8 @@ use crate::message::{Message, PublishAck};
 /// # async fn example(client: restante_client::Client) -> Result<(), restante_client::Error> {
 /// let routing = client.routing();
 /// routing.declare_exchange("orders", ExchangeDeclaration::new(ExchangeKind::Topic)).await?;
-/// let (source, target) = ("orders".parse()?, BindingTarget::Queue("billing".parse()?));
+/// let source = "orders".parse()?;
+/// let target = BindingTarget::Queue("billing".parse()?);
 /// routing.bind(Binding { source, target, key: "eu.#".into(), arguments: Default::default() }).await?;
 /// routing.publish("orders", "eu.paid", "order 7").await?;
 /// # Ok(())
@@ -123,7 +124,9 @@ impl Routing {
     ) -> Result<Vec<BindingInfo>, Error> {
         let source = source.map(Name::new).transpose()?;
         let query = |last: Option<&BindingInfo>| {
-            let (source, target, after) = (source.clone(), target.clone(), last.map(|it| it.binding.clone()));
+            let source = source.clone();
+            let target = target.clone();
+            let after = last.map(|it| it.binding.clone());
             Query::Routing(Box::new(RoutingQuery::Bindings { source, target, after, limit: PAGE_SIZE }))
         };
         let page = |answer| match routing_answer(answer)? {

@@ -60,7 +60,8 @@ impl Client {
     ) -> impl Stream<Item = Result<ScheduledMessage, Error>> + Send + Unpin + use<> {
         let client = self.clone();
         let pages = stream::try_unfold(Some(None), move |start| {
-            let (client, to) = (client.clone(), to.clone());
+            let client = client.clone();
+            let to = to.clone();
             async move {
                 let Some(after) = start else { return Ok(None) };
                 let (answer, messages) =

@@ -66,7 +66,8 @@ impl Client {
     /// # Errors
     /// The same as [`Client::subscribe`].
     pub async fn subscribe_with(&self, name: &str, filter: &str, when_full: WhenFull) -> Result<(), Error> {
-        let (subscriber, filter) = (Address::Inbox(Name::new(name)?), parse_filter(filter)?);
+        let subscriber = Address::Inbox(Name::new(name)?);
+        let filter = parse_filter(filter)?;
         self.operate(Operation::Subscribe { subscriber, filter, when_full }).await.map(drop)
     }
 
@@ -75,7 +76,8 @@ impl Client {
     /// # Errors
     /// [`Error::InvalidFilter`], [`Error::Rejected`] if the name is not registered, or a timeout.
     pub async fn unsubscribe(&self, name: &str, filter: &str) -> Result<(), Error> {
-        let (subscriber, filter) = (Address::Inbox(Name::new(name)?), parse_filter(filter)?);
+        let subscriber = Address::Inbox(Name::new(name)?);
+        let filter = parse_filter(filter)?;
         self.operate(Operation::Unsubscribe { subscriber, filter }).await.map(drop)
     }
 
@@ -195,7 +197,8 @@ impl Topic {
     /// # Errors
     /// [`Error::Rejected`] with `OffsetOutOfRange` or `LogReplaced` if `to` is not in this topic.
     pub async fn move_cursor(&self, name: &str, to: Start) -> Result<Bookmark, Error> {
-        let (topic, name) = (self.name()?, Name::new(name)?);
+        let topic = self.name()?;
+        let name = Name::new(name)?;
         match self.client.operate(Operation::MoveCursor { topic, name, to }).await? {
             Outcome::Cursor { bookmark, .. } => Ok(bookmark),
             other => Err(mismatch(&other)),
@@ -207,7 +210,8 @@ impl Topic {
     /// # Errors
     /// [`Error::Rejected`] with `NoSuchCursor`.
     pub async fn delete_cursor(&self, name: &str) -> Result<(), Error> {
-        let (topic, name) = (self.name()?, Name::new(name)?);
+        let topic = self.name()?;
+        let name = Name::new(name)?;
         self.client.operate(Operation::DeleteCursor { topic, name }).await.map(drop)
     }
 }

@@ -66,13 +66,17 @@ impl Client {
         resource: Resource,
         key: Option<ObjectKey>,
     ) -> Result<u64, Error> {
-        let (mut total, mut has_effect, mut as_of) = (0u64, false, None);
+        let mut total = 0u64;
+        let mut has_effect = false;
+        let mut as_of = None;
         loop {
             let operation = Operation::DeleteObjects { user: user.cloned(), resource, key: key.clone(), as_of };
             let outcome = self.operate(operation).await;
             let outcome = outcome.map_err(|error| error.for_step("deleting objects", has_effect))?;
             let Outcome::Removed { messages, more, as_of: began } = outcome else { return Err(mismatch(&outcome)) };
-            (total, has_effect, as_of) = (total.saturating_add(messages), true, began);
+            total = total.saturating_add(messages);
+            has_effect = true;
+            as_of = began;
             if !more {
                 return Ok(total);
             }

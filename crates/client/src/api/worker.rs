@@ -133,7 +133,8 @@ impl Client {
         queues: Q,
         options: WorkerOptions,
     ) -> impl Future<Output = Result<Worker, Error>> + Send + use<Q> {
-        let (client, names) = (self.clone(), queues.into_iter().map(|queue| Name::new(queue.as_ref())));
+        let client = self.clone();
+        let names = queues.into_iter().map(|queue| Name::new(queue.as_ref()));
         let names: Result<Vec<Name>, _> = names.collect();
         async move { Worker::start(&client, names?, options).await }
     }
@@ -248,7 +249,9 @@ impl Worker {
         V: Into<Verdict>,
         E: Display,
     {
-        let (mut running, mut result, mut is_open) = (FuturesUnordered::new(), Ok(()), true);
+        let mut running = FuturesUnordered::new();
+        let mut result = Ok(());
+        let mut is_open = true;
         poll_fn(|context| {
             loop {
                 while is_open && let Poll::Ready(next) = self.poll_next(context) {

@@ -52,7 +52,8 @@ impl Dialer {
     }
 
     pub(super) fn connect(&self, address: String) -> BoxFuture<'static, Result<Connection, DialError>> {
-        let (network, guards_credentials) = (Arc::clone(&self.network), self.guards_credentials);
+        let network = Arc::clone(&self.network);
+        let guards_credentials = self.guards_credentials;
         Box::pin(async move {
             if guards_credentials && !is_loopback(&address) {
                 return Err(DialError::Plaintext);

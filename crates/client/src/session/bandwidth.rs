@@ -69,7 +69,8 @@ impl BandwidthEstimate {
             let seen = (sent as f64 / took) as u64;
             self.rate = if seen > INITIAL_RATE { None } else { Some(rate.max(seen)) };
         }
-        (self.since, self.sent) = (now, self.sent - sent);
+        self.since = now;
+        self.sent -= sent;
         self.clear_at = now + self.transfer_time(self.sent);
     }
 

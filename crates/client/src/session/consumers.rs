@@ -100,7 +100,8 @@ impl ConsumerState {
 
     /// The next copy of its `Attach`.
     pub(super) fn attach_command<'a>(&'a mut self, request_id: RequestId, server: &'a str) -> Command<'a> {
-        (self.request_id, self.connection) = (request_id, self.connection.saturating_add(1));
+        self.request_id = request_id;
+        self.connection = self.connection.saturating_add(1);
         let polls = matches!(self.source, ConsumerSource::Cursor { .. });
         let transport = if polls { Transport::Poll } else { Transport::Push(server) };
         let attach = Attach::new(request_id, &self.name, self.source.clone(), transport, self.prefetch);
@@ -113,7 +114,8 @@ impl ConsumerState {
 
     /// The error for a rejected command that named this consumer's id and epoch.
     pub(super) fn error_for(&self, error_code: ErrorCode) -> Error {
-        let (name, epoch) = (self.name.clone(), self.epoch);
+        let name = self.name.clone();
+        let epoch = self.epoch;
         match error_code {
             ErrorCode::EpochMismatch { current } => Error::Fenced { name, epoch, by: Some(current) },
             ErrorCode::NotRegistered | ErrorCode::RegistrationEnded => Error::RegistrationEnded { name },
@@ -219,11 +221,14 @@ impl ClientSession {
             self.respond(token, Ok(Response::CursorAttached(attached)));
             return Ok(());
         }
-        (consumer.id, consumer.epoch) = (Some(id), epoch);
+        consumer.id = Some(id);
+        consumer.epoch = epoch;
         let before = std::mem::replace(&mut consumer.phase, Phase::Attached);
         self.consumers.by_id.insert((id, epoch), key);
         if is_queue {
-            let (prefetch, limit, auto_extend) = (consumer.prefetch, consumer.lease_limit, consumer.auto_extend);
+            let prefetch = consumer.prefetch;
+            let limit = consumer.lease_limit;
+            let auto_extend = consumer.auto_extend;
             let confirms_stops = matches!(consumer.source, ConsumerSource::Queue { confirms_stops: true, .. });
             self.change_leases(id, |leases| {
                 leases.confirms_stops = confirms_stops;
@@ -251,14 +256,16 @@ impl ClientSession {
             // An older copy of the command was answered. The next copy has a higher `connection`.
             ErrorCode::AttachedElsewhere => self.retry(request),
             ErrorCode::EpochMismatch { current } if consumer.id.is_none() && consumer.retries < ATTACH_RETRIES_MAX => {
-                (consumer.epoch, consumer.retries) = (current, consumer.retries + 1);
+                consumer.epoch = current;
+                consumer.retries += 1;
                 self.retry_with_new_id(request);
             }
             ErrorCode::StaleAttach { registration, current }
                 if consumer.id.is_none() && consumer.retries < ATTACH_RETRIES_MAX =>
             {
                 consumer.source = ConsumerSource::Inbox { registration: Some(registration) };
-                (consumer.epoch, consumer.retries) = (current, consumer.retries + 1);
+                consumer.epoch = current;
+                consumer.retries += 1;
                 self.retry_with_new_id(request);
             }
             // The name was registered again since the last rejection named its inbox.
@@ -266,7 +273,8 @@ impl ClientSession {
                 if consumer.id.is_none()
                     && matches!(consumer.source, ConsumerSource::Inbox { registration: Some(_) }) =>
             {
-                (consumer.source, consumer.epoch) = (ConsumerSource::Inbox { registration: None }, Epoch(0));
+                consumer.source = ConsumerSource::Inbox { registration: None };
+                consumer.epoch = Epoch(0);
                 self.retry_with_new_id(request);
             }
             // Its grace period has passed. A new consumer takes its place, and its jobs are settled under the old id.
@@ -352,7 +360,8 @@ impl ClientSession {
     /// Ends a consumer because the cluster has rejected it, and detaches it if it may still be attached.
     pub(super) fn fail_consumer(&mut self, key: usize, error_code: ErrorCode) {
         let consumer = &self.consumers.all[key];
-        let (error, epoch) = (consumer.error_for(error_code), consumer.epoch);
+        let error = consumer.error_for(error_code);
+        let epoch = consumer.epoch;
         if let (Error::Rejected(_), Some(id)) = (&error, consumer.id) {
             let delivered = Some(self.jobs.leases.get(&id).map_or(consumer.inbox.taken, |leases| leases.started));
             self.put_cleanup(|request_id| Command::Detach { request_id, consumer: id, epoch, delivered });

@@ -46,7 +46,9 @@ impl Heartbeat {
     }
 
     pub(super) fn on_answer(&mut self, now: Duration) {
-        (self.silent_since, self.last_received, self.unanswered) = (now, now, 0);
+        self.silent_since = now;
+        self.last_received = now;
+        self.unanswered = 0;
     }
 
     /// Excuses the time for which received bytes may have delayed an answer: their transfer time on a slow link, or the

@@ -149,7 +149,8 @@ impl ClientSession {
             let reason = self.consumers.all.get(key).and_then(|consumer| consumer.error.clone());
             return self.respond(Some(token), Err(reason.unwrap_or(Error::Closed)));
         };
-        let (up_to, deadline) = (consumer.inbox.acked, now + self.settings.timeout);
+        let up_to = consumer.inbox.acked;
+        let deadline = now + self.settings.timeout;
         if !consumer.inbox.ranges.is_empty() {
             self.request(now, RequestKind::Barrier { consumer: key }, token);
         } else if up_to <= consumer.inbox.ack_floor {

@@ -47,7 +47,8 @@ impl Isolation {
 
     pub(super) fn on_suspect_started(&mut self, now: Duration) {
         if let Phase::Exclusive { last_start, .. } = &mut self.phase {
-            (*last_start, self.failed_drains) = (Some(now), 0);
+            *last_start = Some(now);
+            self.failed_drains = 0;
         }
     }
 
@@ -66,7 +67,8 @@ impl Isolation {
             Phase::Exclusive { lane: exclusive, since, last_start } if exclusive == lane && suspects.running == 0 => {
                 // A suspect that has arrived after the last start belongs to the next group.
                 let has_more = suspects.waiting_since.is_some_and(|arrived| last_start.is_none_or(|at| arrived <= at));
-                let (elapsed, drain_max) = (now.saturating_sub(since), DRAIN_MIN * (1 << self.failed_drains.min(10)));
+                let elapsed = now.saturating_sub(since);
+                let drain_max = DRAIN_MIN * (1 << self.failed_drains.min(10));
                 if has_more && last_start.is_none() && elapsed >= drain_max {
                     self.phase = Phase::Turn { until: now + drain_max, last_busy: now };
                     self.failed_drains += 1;

@@ -185,7 +185,9 @@ impl Leases {
     /// Records that the consumer with the key `owner` has attached or resumed.
     pub(super) fn attach(&mut self, owner: usize, prefetch: u32, auto_extend: bool, lease_ms: u64) {
         if self.owner.replace(owner).is_none() {
-            (self.prefetch, self.highest_prefetch, self.auto_extend) = (prefetch, prefetch, auto_extend);
+            self.prefetch = prefetch;
+            self.highest_prefetch = prefetch;
+            self.auto_extend = auto_extend;
         }
         self.set_duration(lease_ms);
     }
@@ -193,7 +195,8 @@ impl Leases {
     /// Changes the limit of leases with the next command.
     pub(super) fn set_prefetch(&mut self, prefetch: u32) {
         if prefetch != self.prefetch {
-            (self.prefetch, self.highest_prefetch) = (prefetch, self.highest_prefetch.max(prefetch));
+            self.prefetch = prefetch;
+            self.highest_prefetch = self.highest_prefetch.max(prefetch);
             self.revision += 1;
         }
     }
@@ -216,7 +219,8 @@ impl Leases {
         if self.prefetched.len() >= self.highest_prefetch as usize {
             self.release(0);
         }
-        (self.received, self.starts_once) = (tag, delivery.starts_once);
+        self.received = tag;
+        self.starts_once = delivery.starts_once;
         self.held.insert(tag, tag);
         let valid_until = now + reliable_part(self.duration);
         self.prefetched.push_back(Prefetched { tag, arrived: now, valid_until, delivery });
@@ -283,7 +287,9 @@ impl Leases {
                 return None;
             }
             let Prefetched { tag, mut delivery, .. } = self.prefetched.remove(index)?;
-            (self.taken, self.is_awaited, delivery.ttl) = (self.taken.max(tag), false, ttl);
+            self.taken = self.taken.max(tag);
+            self.is_awaited = false;
+            delivery.ttl = ttl;
             return Some((Tag(tag), delivery));
         }
     }
@@ -398,7 +404,8 @@ impl Leases {
 
     /// Forgets leases that have ended, with `None` if the application has ended them.
     pub(super) fn forget(&mut self, tags: Tags, interruption: Option<Interruption>) {
-        let (first, last) = (tags.first.0, tags.last.0);
+        let first = tags.first.0;
+        let last = tags.last.0;
         if first > last {
             return;
         }
@@ -453,8 +460,10 @@ impl Leases {
     pub(super) fn end(&mut self) {
         self.forget(Tags { first: Tag(1), last: Tag(TAG_MAX) }, Some(Interruption::LeaseLost));
         self.resend_deferred();
-        (self.owner, self.auto_extend) = (None, false);
-        (self.wants_extension, self.wants_transfer_extension) = (false, false);
+        self.owner = None;
+        self.auto_extend = false;
+        self.wants_extension = false;
+        self.wants_transfer_extension = false;
     }
 
     /// Whether every ack, nack, extension and ack-and-send has its outcome.
@@ -510,7 +519,8 @@ impl Leases {
         if self.is_extension_due() && std::mem::take(&mut self.wants_statuses) {
             self.repeat_long_extensions(now);
         }
-        let (started, revision) = (self.started, self.revision);
+        let started = self.started;
+        let revision = self.revision;
         let prefetch =
             (revision > self.revision_durable).then_some(PrefetchChange { revision, prefetch: self.prefetch });
         let mut put = |settlements, entries, extends_from| {
@@ -541,7 +551,8 @@ impl Leases {
         if self.in_flight.len() == commands_before {
             self.in_flight.push(put(Vec::new(), Vec::new(), None));
         }
-        (self.started_sent, self.revision_sent) = (started, revision);
+        self.started_sent = started;
+        self.revision_sent = revision;
     }
 
     /// Repeats the manual extensions that an automatic one leaves out, to learn whether their leases still run.
@@ -598,7 +609,8 @@ impl Leases {
     pub(super) fn on_rejected(&mut self, request_id: RequestId, retry_at: Option<Duration>) -> Vec<Entry> {
         let Some(settle) = self.take_in_flight(request_id) else { return Vec::new() };
         self.retry_at = retry_at.or(self.retry_at);
-        (self.started_sent, self.revision_sent) = (self.started_durable, self.revision_durable);
+        self.started_sent = self.started_durable;
+        self.revision_sent = self.revision_durable;
         self.wants_extension |= settle.extends_from.is_some() || (self.auto_extend && settle.entries.is_empty());
         self.wants_extension &= self.owner.is_some();
         settle.entries
@@ -620,10 +632,12 @@ impl Leases {
     /// Prepares to resend everything unanswered. That is safe because a lease ends only once.
     pub(super) fn on_disconnect(&mut self) {
         self.unsent = self.take_entries();
-        (self.started_sent, self.revision_sent) = (self.started_durable, self.revision_durable);
+        self.started_sent = self.started_durable;
+        self.revision_sent = self.revision_durable;
         self.retry_at = None;
         // Only an extension tells which leases have ended meanwhile, so even a consumer without automatic ones sends one.
-        (self.wants_extension, self.wants_statuses) = (self.auto_extend || !self.held.is_empty(), true);
+        self.wants_extension = self.auto_extend || !self.held.is_empty();
+        self.wants_statuses = true;
     }
 
     /// Records that the connection stopped serving the consumer for a while, and so may have withheld notices.
@@ -635,7 +649,8 @@ impl Leases {
 
 /// Merges as many of the sorted `entries` into ranges as fit one command. Returns the ranges and the number of entries.
 fn coalesce(entries: &[Entry]) -> (Vec<(Tags, Settlement)>, usize) {
-    let (mut ranges, mut bytes) = (Vec::<(Tags, Settlement)>::new(), 0);
+    let mut ranges = Vec::<(Tags, Settlement)>::new();
+    let mut bytes = 0;
     for (index, entry @ Entry { tag, settlement, .. }) in entries.iter().enumerate() {
         match ranges.last_mut() {
             Some(_) if entry.needs_disk() != entries[0].needs_disk() => return (ranges, index),

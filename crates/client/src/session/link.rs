@@ -180,7 +180,8 @@ impl ServerLink {
     /// When the next ping is due: a third of the heartbeat timeout after the last activity. On idle connections the
     /// interval grows to a tenth of the idle time, so that many idle clients do not load the servers.
     fn ping_due(&self, settings: &ClientSettings) -> Duration {
-        let (base_interval, last_ping) = (settings.heartbeat_timeout / INTERVALS, self.heartbeat.last_ping());
+        let base_interval = settings.heartbeat_timeout / INTERVALS;
+        let last_ping = self.heartbeat.last_ping();
         let pause = match self.heartbeat.is_answered() {
             true => (last_ping.saturating_sub(self.last_activity) / 10)
                 .min(settings.heartbeat_timeout * 5)
@@ -241,7 +242,8 @@ impl ClientSession {
         let Phase::Connecting { since, deadline } = self.link.phase else { return };
         let connect_time = now.min(deadline).saturating_sub(since);
         self.link.round_trip = self.link.connect_time.map_or(connect_time, |previous| previous.min(connect_time));
-        (self.link.connect_time, self.link.connect_timeouts) = (Some(connect_time), 0);
+        self.link.connect_time = Some(connect_time);
+        self.link.connect_timeouts = 0;
         self.link.phase = Phase::Handshake { deadline: now + self.handshake_timeout() };
         self.link.bandwidth.begin(now);
         self.control.clear();

@@ -45,7 +45,8 @@ impl Login {
     }
 
     pub(super) fn supply(&mut self, now: Duration, token: Secret) {
-        (self.credentials, self.fetched_at) = (Some(Credentials::Token(token)), now);
+        self.credentials = Some(Credentials::Token(token));
+        self.fetched_at = now;
     }
 
     /// The credentials for a hello.

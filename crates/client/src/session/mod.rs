@@ -373,7 +373,8 @@ impl ClientSession {
     /// Removes the frames from `out[start..]` that the server is too old to decode, and answers each as a newer server would.
     /// The old one would close the connection. A command that has an older form is sent in that form.
     fn withhold_unsupported(&mut self, now: Duration, out: &mut BytesMut, start: usize) {
-        let (mut frames, mut rejections) = (out.split_off(start).freeze(), Vec::new());
+        let mut frames = out.split_off(start).freeze();
+        let mut rejections = Vec::new();
         while let Ok(Some(Frame { kind, payload })) = frame::split_bytes(&mut frames) {
             match mismatch::reject_unsupported(kind, &payload, self.link.server_versions) {
                 Some(rejection) => {

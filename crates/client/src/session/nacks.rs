@@ -29,7 +29,9 @@ impl Consumers {
     /// The operation for a nack, unless the consumer has ended.
     pub(super) fn nack_operation(&self, hold: Hold, nack: &Nack) -> Option<Operation> {
         let consumer = self.holder(hold)?;
-        let (client, registration, epoch) = (consumer.name.clone(), consumer.id?, consumer.epoch);
+        let client = consumer.name.clone();
+        let registration = consumer.id?;
+        let epoch = consumer.epoch;
         Some(Operation::NackInbox { client, registration, epoch, offset: hold.offset, nack: nack.clone() })
     }
 }
@@ -64,7 +66,9 @@ impl ClientSession {
     /// The held message, unless its consumer has ended.
     pub fn held_delivery(&self, hold: Hold) -> Option<Delivered> {
         let consumer = self.consumers.holder(hold)?;
-        let (client, registration, epoch) = (consumer.name.clone(), consumer.id?, consumer.epoch);
+        let client = consumer.name.clone();
+        let registration = consumer.id?;
+        let epoch = consumer.epoch;
         Some(Delivered::Inbox { client, registration, epoch, offset: hold.offset })
     }
 

@@ -31,7 +31,8 @@ impl Pace {
     /// Records a job that has run for `duration`.
     pub(super) fn record(&mut self, now: Duration, duration: Duration) {
         self.window_end.get_or_insert(now + WINDOW);
-        (self.finished, self.busy) = (self.finished.saturating_add(1), self.busy.saturating_add(duration));
+        self.finished = self.finished.saturating_add(1);
+        self.busy = self.busy.saturating_add(duration);
     }
 
     /// Whether the queue's jobs are prefetched, or may be after this window.
@@ -91,7 +92,9 @@ mod tests {
 
     #[test]
     fn prefetch_grows_over_a_slow_link_and_ends_with_the_timer_when_idle() {
-        let (mut pace, mut now, mut extras) = (Pace::default(), Duration::ZERO, Vec::new());
+        let mut pace = Pace::default();
+        let mut now = Duration::ZERO;
+        let mut extras = Vec::new();
         let mut pass = |pace: &mut Pace, jobs: u32, windows: u32| {
             (0..jobs).for_each(|_| pace.record(now, Duration::ZERO));
             for _ in 0..windows {

@@ -305,7 +305,8 @@ impl ProducerState {
     pub(super) fn settle(&mut self, sequence: u64) -> Option<(Option<AckWaiter>, usize)> {
         let slot = self.slot(sequence).filter(|slot| !slot.answered)?;
         slot.answered = true;
-        let (waiter, bytes) = (slot.waiter.take(), slot.pending_bytes());
+        let waiter = slot.waiter.take();
+        let bytes = slot.pending_bytes();
         if self.slots.front().is_some_and(|slot| slot.answered) {
             while self.slots.front().is_some_and(|slot| slot.answered) {
                 self.slots.pop_front();
@@ -334,7 +335,8 @@ impl ProducerState {
     /// Prepares to resend everything unanswered on the next connection.
     pub(super) fn on_disconnect(&mut self) {
         self.rewind(self.base);
-        (self.gap_filled, self.over_quota) = (0, None);
+        self.gap_filled = 0;
+        self.over_quota = None;
         self.retry = None;
         self.held = false;
         // The last confirmation may have been lost, so it must be sent again.
@@ -377,7 +379,8 @@ impl ProducerState {
                 continue;
             }
             self.cursor += self.put_run(id, at, run_bytes, out) as u64;
-            (self.confirm_sent, self.last_send) = (self.base - 1, now);
+            self.confirm_sent = self.base - 1;
+            self.last_send = now;
         }
         self.high = self.high.max(self.cursor);
     }
@@ -385,9 +388,10 @@ impl ProducerState {
     /// Appends one frame with as many sends from the slot `at` on as a run and the in-flight limit allow, and returns their
     /// number.
     fn put_run(&self, producer: ProducerId, at: usize, run_bytes: usize, out: &mut BytesMut) -> usize {
-        let (sequence, confirmed) = (Sequence(self.base + at as u64), Sequence(self.base - 1));
-        let (waiting, mut run) =
-            (self.slots.range(at..(self.window_end() - self.base) as usize), RunBuilder::new(run_bytes));
+        let sequence = Sequence(self.base + at as u64);
+        let confirmed = Sequence(self.base - 1);
+        let waiting = self.slots.range(at..(self.window_end() - self.base) as usize);
+        let mut run = RunBuilder::new(run_bytes);
         let is_alone = waiting.len() == 1;
         let added = waiting.take_while(|slot| {
             !is_alone

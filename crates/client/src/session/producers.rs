@@ -225,12 +225,14 @@ impl ClientSession {
     ) -> Result<(Sequence, usize), SendAttempt> {
         let to = to.into();
         let max_in_flight = self.producers.all.get(key).map_or(1, |producer| producer.max_in_flight as usize);
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for size in messages.iter().take(max_in_flight.min(limits::RUN_MESSAGES_MAX)).map(Message::content_bytes_max) {
             if count > 0 && bytes + size > limits::RUN_BYTES_MAX.min(self.settings.max_pending_bytes) {
                 break;
             }
-            (count, bytes) = (count + 1, bytes + size);
+            count += 1;
+            bytes += size;
         }
         let deadline = self.admit(now, key, count, bytes + count * (SEND_OVERHEAD_BYTES + to.bytes()))?;
         let outcomes = vec![Err(SendError::NotSent(AbortReason::Closed)); count];
@@ -328,7 +330,8 @@ impl ClientSession {
         if first.0.checked_add(count).is_none_or(|end| end > producer.high.max(producer.base)) {
             return Err("publish ack for a sequence number that was never sent");
         }
-        let (base, mut start) = (producer.base, first.0);
+        let base = producer.base;
+        let mut start = first.0;
         for run in outcomes {
             let end = start + u64::from(run.count);
             // Starting at `base` bounds the work by the sends in flight, whatever count the server claims.
@@ -352,7 +355,8 @@ impl ClientSession {
     pub(super) fn on_send_denied(&mut self, id: ProducerId, first: Sequence, count: u32, permission: String) {
         let Some(&key) = self.producers.by_id.get(&id) else { return };
         let producer = &mut self.producers.all[key];
-        let (start, end) = (first.0.max(producer.base), first.0.saturating_add(count.into()).min(producer.high));
+        let start = first.0.max(producer.base);
+        let end = first.0.saturating_add(count.into()).min(producer.high);
         if start < end {
             producer.denials.insert(start, (end, permission));
         }
@@ -475,7 +479,8 @@ impl ClientSession {
                 self.reconnect(now, &error_code);
             }
             SendFailure::Unavailable(ErrorCode::Busy) => {
-                (producer.last_error, producer.over_quota) = (Some(ErrorCode::Busy), Some((sequence.0, sequence.0)));
+                producer.last_error = Some(ErrorCode::Busy);
+                producer.over_quota = Some((sequence.0, sequence.0));
                 let at = producer.retry_soon(now);
                 self.arm(at);
             }
@@ -513,7 +518,9 @@ impl ClientSession {
 
     /// Runs the producers' timers: retries, idle confirmations and send timeouts.
     pub(super) fn tick_producers(&mut self, now: Duration) {
-        let (confirm_after, timeout, up) = (self.settings.confirm_after, self.settings.send_timeout, self.link.is_up());
+        let confirm_after = self.settings.confirm_after;
+        let timeout = self.settings.send_timeout;
+        let up = self.link.is_up();
         let mut next: Option<Duration> = None;
         let extend = self.extender(now, timeout.unwrap_or_default());
         let mut retries: Vec<usize> = Vec::new();
@@ -577,7 +584,8 @@ impl ClientSession {
         for key in keys {
             let producer = &mut self.producers.all[key];
             producer.state = State::Lost(error.clone());
-            let (high, sequences) = (producer.high, producer.base..producer.next());
+            let high = producer.high;
+            let sequences = producer.base..producer.next();
             let token = producer.closing.take().flatten();
             for sequence in sequences {
                 let error = if sequence < high { SendError::Unknown } else { SendError::NotSent };

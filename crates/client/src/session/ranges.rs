@@ -87,7 +87,8 @@ mod tests {
     proptest! {
         #[test]
         fn ranges_match_a_set_model(steps in prop::collection::vec((0..4, 1u64..60, 0u64..6), 0..60)) {
-            let (mut ranges, mut set) = (Ranges::default(), BTreeSet::new());
+            let mut ranges = Ranges::default();
+            let mut set = BTreeSet::new();
             for (step, low, length) in steps {
                 if step < 2 {
                     ranges.insert(low, low + length);

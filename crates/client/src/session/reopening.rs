@@ -50,7 +50,8 @@ impl ClientSession {
 
     pub(super) fn reopen(&mut self, key: usize) {
         let producer = &mut self.producers.all[key];
-        (producer.state, producer.reopen_error) = (State::Opening, None);
+        producer.state = State::Opening;
+        producer.reopen_error = None;
         self.request_with(RequestKind::OpenProducer { producer: key }, None, None);
     }
 
@@ -162,7 +163,8 @@ impl ClientSession {
         }
         // A quota or a permission can change, so a later send tries again.
         let producer = &mut self.producers.all[key];
-        (producer.state, producer.reopen_error) = (State::Expired, producer.has_waiters.then(|| error_code.clone()));
+        producer.state = State::Expired;
+        producer.reopen_error = producer.has_waiters.then(|| error_code.clone());
         self.fail_sends(now, key, &SendError::NotSent(AbortReason::NotReopened(error_code)));
     }
 }

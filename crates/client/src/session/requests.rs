@@ -343,7 +343,8 @@ impl ClientSession {
             return Ok(());
         }
         let server = self.link.server_name();
-        let (request_id, control) = (pending.request_id, &mut self.control);
+        let request_id = pending.request_id;
+        let control = &mut self.control;
         match &pending.kind {
             RequestKind::Start => return Ok(()),
             RequestKind::Register { name } => {
@@ -421,7 +422,9 @@ impl ClientSession {
             let request_id = pending.request_id;
             match pending.kind {
                 RequestKind::Barrier { .. } => {
-                    let (up_to, ranges, request_id) = (Offset(0), Vec::new(), Some(request_id));
+                    let up_to = Offset(0);
+                    let ranges = Vec::new();
+                    let request_id = Some(request_id);
                     Command::Ack { registration, epoch, up_to, ranges, request_id, name: None }.put(out, &[]);
                 }
                 RequestKind::Detach { delivered, .. } => {
@@ -575,7 +578,8 @@ impl ClientSession {
         let mut next: Option<Duration> = None;
         for (&id, pending) in &mut self.requests.pending {
             if pending.retry.is_some_and(|at| at <= now) {
-                (pending.retry, pending.was_retried) = (None, true);
+                pending.retry = None;
+                pending.was_retried = true;
                 due.push(id);
             }
             next = [next, pending.retry, deadline(pending)].into_iter().flatten().min();

@@ -35,7 +35,8 @@ struct Candidate {
 
 impl Candidate {
     fn new(address: &str, name: Option<&Name>, configured: bool) -> Self {
-        let (address, name) = (address.to_owned(), name.cloned());
+        let address = address.to_owned();
+        let name = name.cloned();
         Self {
             address,
             alternates: Vec::new(),
@@ -74,7 +75,8 @@ impl Candidate {
     /// Trusts the most recently advertised address and drops the other learned ones.
     fn settle(&mut self) {
         let Some(advertised) = self.advertised_at.take() else { return };
-        let (here, configured) = (self.next_address().to_owned(), self.configured);
+        let here = self.next_address().to_owned();
+        let configured = self.configured;
         self.alternates.retain(|known| *known == advertised);
         if !configured && !self.alternates.is_empty() {
             self.address = self.alternates.remove(0);
@@ -197,7 +199,9 @@ impl Servers {
         }
         let confirms = self.candidates[self.current].advertised
             && matches!(&error, Error::Unauthenticated { failure, .. } if is_revocation(failure));
-        let (tried, failed, confirmed) = Default::default();
+        let tried = Default::default();
+        let failed = Default::default();
+        let confirmed = Default::default();
         let round = self.round.get_or_insert(Round { error, tried, failed, confirmed, rejections: 0 });
         round.failed.insert(self.current);
         round.confirmed.extend(confirms.then_some(self.current));
@@ -229,7 +233,8 @@ impl Servers {
 
     /// Records that a server in contact with the cluster has accepted the client. Any other may have missed a revocation.
     pub(super) fn accepted(&mut self) {
-        (self.round, self.is_revoked) = (None, false);
+        self.round = None;
+        self.is_revoked = false;
     }
 
     /// Merges the current server's name and server list. Unlisted servers are kept until [`Servers::settled`], because
@@ -264,7 +269,8 @@ impl Servers {
     pub(super) fn choose(&mut self, name: &Name) -> bool {
         match self.candidates.iter().position(|c| c.name.as_ref() == Some(name)) {
             Some(found) => {
-                (self.current, self.answered) = (found, false);
+                self.current = found;
+                self.answered = false;
                 true
             }
             None => false,
@@ -273,8 +279,10 @@ impl Servers {
 
     /// Called after a stable connection: resets the backoff and trusts that server's list.
     pub(super) fn settled(&mut self) {
-        (self.attempts, self.round) = (0, None);
-        (self.lost_at, self.gateways.turn_began) = (None, None);
+        self.attempts = 0;
+        self.round = None;
+        self.lost_at = None;
+        self.gateways.turn_began = None;
         self.candidates.iter_mut().for_each(Candidate::settle);
         self.forget_unadvertised();
     }
@@ -286,7 +294,8 @@ impl Servers {
 
     /// The candidate and the turn of the next address that the current [`Round`] lacks.
     fn next_untried(&self) -> Option<(usize, usize)> {
-        let (round, count) = (self.round.as_ref()?, self.candidates.len());
+        let round = self.round.as_ref()?;
+        let count = self.candidates.len();
         (1..=count).map(|ahead| (self.current + ahead) % count).find_map(|index| {
             let candidate = &self.candidates[index];
             let mut turns = [candidate.turn].into_iter().chain(0..=candidate.alternates.len());
@@ -301,7 +310,9 @@ impl Servers {
             self.advance_through_gateways();
         } else if let Some((index, turn)) = self.next_untried() {
             // The application's calls wait for the end of the round, so it neither repeats an address nor backs off.
-            (self.current, self.candidates[index].turn, self.answered) = (index, turn, false);
+            self.current = index;
+            self.candidates[index].turn = turn;
+            self.answered = false;
             return self.backoff_min;
         } else {
             let here = &mut self.candidates[self.current];
@@ -334,7 +345,8 @@ mod tests {
 
     #[test]
     fn backoff_doubles_per_round_up_to_the_cap() {
-        let (mut servers, mut rng) = (servers(), StdRng::from_seed([7; 32]));
+        let mut servers = servers();
+        let mut rng = StdRng::from_seed([7; 32]);
         let pauses: Vec<Duration> = (0..40).map(|_| servers.advance(&mut rng)).collect();
         let within = |d: Duration, ms| d >= Duration::from_millis(ms) / 2 && d <= Duration::from_millis(ms);
         assert!(within(pauses[0], 10) && within(pauses[1], 10), "{pauses:?}");
@@ -354,7 +366,8 @@ mod tests {
 
     #[test]
     fn learned_servers_are_added_once_and_track_address_changes() {
-        let (mut servers, mut rng) = (servers(), StdRng::from_seed([7; 32]));
+        let mut servers = servers();
+        let mut rng = StdRng::from_seed([7; 32]);
         let a = Name::new("a").unwrap();
         servers.learn(&a, &[named("a", "10.0.0.1:1"), named("b", "h:2"), named("c", "h:3")]);
         assert_eq!(servers.list(), "h:1, 10.0.0.1:1, h:2, h:3", "a may be at either address");
@@ -375,7 +388,8 @@ mod tests {
 
     #[test]
     fn configured_server_is_found_at_its_advertised_address() {
-        let (mut servers, mut rng) = (servers(), StdRng::from_seed([7; 32]));
+        let mut servers = servers();
+        let mut rng = StdRng::from_seed([7; 32]);
         let [a, b] = ["a", "b"].map(|name| Name::new(name).unwrap());
         let mut next = |servers: &mut Servers| {
             servers.advance(&mut rng);
@@ -406,8 +420,10 @@ mod tests {
 
     #[test]
     fn round_after_a_rejection_tries_each_address_once_without_backoff() {
-        let (mut servers, mut rng) = (servers(), StdRng::from_seed([7; 32]));
-        let (a, list) = (Name::new("a").unwrap(), [named("a", "h:1"), named("b", "h:2")]);
+        let mut servers = servers();
+        let mut rng = StdRng::from_seed([7; 32]);
+        let a = Name::new("a").unwrap();
+        let list = [named("a", "h:1"), named("b", "h:2")];
         servers.learn(&a, &list);
         servers.learn(&a, &[named("a", "old:1"), named("b", "old:2")]);
         servers.failed_permanently(Error::Closed);

@@ -48,8 +48,10 @@ impl Turns {
 
     /// Records that `lane` has started a job, after which the worker may be full.
     pub(super) fn on_start(&mut self, lane: usize, concurrency: u32, is_full: bool) {
-        let (count, share) = (self.shares.len(), &mut self.shares[lane]);
-        (share.pass, share.is_active) = (share.pass + share.stride, share.stride > 0);
+        let count = self.shares.len();
+        let share = &mut self.shares[lane];
+        share.pass += share.stride;
+        share.is_active = share.stride > 0;
         // An empty queue saves up no more than the turns that it misses while another one fills the worker once.
         let floor = share.pass.saturating_sub(share.stride * u64::from(concurrency));
         self.shares.iter_mut().for_each(|share| share.pass = share.pass.max(floor));
@@ -66,7 +68,10 @@ impl Turns {
             _ if !share.is_active => return false,
             Wait::Allowed => self.wait = Wait::Until(now + (2 * round_trip + WAIT_MIN).min(DUE_WAIT_MAX)),
             Wait::Until(until) if now < until => {}
-            Wait::Until(_) | Wait::Unneeded => (self.wait, share.is_active) = (Wait::Unneeded, false),
+            Wait::Until(_) | Wait::Unneeded => {
+                self.wait = Wait::Unneeded;
+                share.is_active = false;
+            }
         }
         share.is_active
     }

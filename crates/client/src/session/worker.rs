@@ -126,7 +126,9 @@ impl WorkerState {
         lease: LeaseId,
         job: &Delivery,
     ) -> (usize, Option<Duration>) {
-        let (id, key, is_suspect) = (job.message_id, job.key().map(str::to_owned), job.is_suspect());
+        let id = job.message_id;
+        let key = job.key().map(str::to_owned);
+        let is_suspect = job.is_suspect();
         let lane = &mut self.lanes[index];
         lane.running += 1;
         lane.suspects += u32::from(is_suspect);
@@ -135,7 +137,8 @@ impl WorkerState {
         if is_suspect {
             self.isolation.on_suspect_started(now);
         }
-        (self.to_start, self.last_start) = (self.to_start - 1, now);
+        self.to_start -= 1;
+        self.last_start = now;
         self.turns.on_start(index, self.concurrency, self.free_slots() == 1);
         let run = Run {
             lane: index,
@@ -172,7 +175,8 @@ impl WorkerState {
         // Quick jobs free their slots before a new lease arrives.
         let is_slow_neighbour = |(other, lane): &(usize, &Lane)| *other != index && lane.pace.extra == 0;
         let taken: u32 = self.lanes.iter().enumerate().filter(is_slow_neighbour).map(|(_, lane)| lane.running).sum();
-        let (room, leased) = (self.concurrency.saturating_sub(taken + lane.leaseless), lane.running - lane.leaseless);
+        let room = self.concurrency.saturating_sub(taken + lane.leaseless);
+        let leased = lane.running - lane.leaseless;
         let is_held_back = self.is_stalled || self.exclusive_lane().is_some_and(|exclusive| exclusive != index);
         match room == 0 || self.to_start == 0 || is_held_back {
             true => 0,
@@ -209,7 +213,8 @@ impl WorkerState {
     }
 
     pub(super) fn stop(&mut self) {
-        (self.to_start, self.is_stopped) = (0, true);
+        self.to_start = 0;
+        self.is_stopped = true;
     }
 
     /// Takes a declined job out of the count of started ones.
@@ -238,7 +243,8 @@ impl WorkerState {
 
     /// Marks the job in `slot` as timed out, and returns its lease and its error unless it already was.
     pub(super) fn time_out(&mut self, slot: usize) -> Option<(LeaseId, String)> {
-        let (run, timeout) = (self.runs.get_mut(slot).filter(|run| !run.has_timed_out)?, self.job_timeout?);
+        let run = self.runs.get_mut(slot).filter(|run| !run.has_timed_out)?;
+        let timeout = self.job_timeout?;
         run.has_timed_out = true;
         Some((run.lease, format!("timed out after {timeout:?}")))
     }

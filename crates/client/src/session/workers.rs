@@ -86,7 +86,8 @@ impl ClientSession {
     }
 
     fn start_in_turn(&mut self, now: Duration, key: usize) -> Option<Work> {
-        let (mut slots, count) = (self.workers[key].free_slots(), self.workers[key].lanes.len());
+        let mut slots = self.workers[key].free_slots();
+        let count = self.workers[key].lanes.len();
         for position in 0..count {
             let lane = self.workers[key].turns.order[position];
             if slots == 0 || !self.workers[key].has_room(lane) {
@@ -96,7 +97,8 @@ impl ClientSession {
                 return Some(work);
             }
             let Some(leases) = self.lane_leases(key, lane) else { continue };
-            let (starting, round_trip) = (leases.starting(), leases.round_trip);
+            let starting = leases.starting();
+            let round_trip = leases.round_trip;
             // Jobs keep their slots while their start is reported, or a busy neighbour would always take them.
             slots = slots.saturating_sub(starting);
             if starting == 0 && position + 1 < count && self.workers[key].waits_for(now, lane, round_trip) {
@@ -209,7 +211,8 @@ impl ClientSession {
         if worker.stops_at().is_some_and(|at| at <= now) {
             worker.stop();
         }
-        let (lanes, exclusive) = (0..worker.lanes.len(), worker.exclusive_lane());
+        let lanes = 0..worker.lanes.len();
+        let exclusive = worker.exclusive_lane();
         for lane in lanes.clone() {
             let first = self.first_of_lane(key, lane).map(|(id, arrived, job)| (id, arrived, job.is_suspect()));
             let waiting_since = first.and_then(|(_, arrived, is_suspect)| is_suspect.then_some(arrived));

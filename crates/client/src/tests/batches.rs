@@ -77,7 +77,8 @@ async fn closing_the_client_during_a_batch_reports_the_rest_as_not_sent() {
 
 #[test]
 fn batch_error_counts_each_outcome_apart() {
-    let (unknown, not_sent) = (SendError::Unknown(AbortReason::Closed), SendError::NotSent(AbortReason::Closed));
+    let unknown = SendError::Unknown(AbortReason::Closed);
+    let not_sent = SendError::NotSent(AbortReason::Closed);
     let outcomes = vec![Err(SendRejection::InboxFull.into()), Err(unknown.clone()), Err(unknown), Err(not_sent)];
     let text = crate::BatchError { outcomes }.to_string();
     assert!(text.starts_with("batch of 4: accepted 0, unknown 2, rejected 1, not sent 1;"), "{text}");

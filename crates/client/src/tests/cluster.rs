@@ -399,7 +399,8 @@ impl Handler {
                 frame::put(&mut self.out, REPLY_KIND, &fenced, &[]);
                 return false;
             };
-            let (mut deliveries, mut contents) = (Vec::new(), Vec::new());
+            let mut deliveries = Vec::new();
+            let mut contents = Vec::new();
             let backlog = |from, max| machine.backlog(registration, from, max, usize::MAX).unwrap();
             let window = backlog(Offset(0), view.prefetch as usize);
             let offsets = window.iter().flat_map(|run| run.deliveries.iter()).map(|delivery| delivery.offset);

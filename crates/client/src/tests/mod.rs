@@ -49,7 +49,8 @@ async fn attached(client: &Client, server: &str) {
 }
 
 async fn pair(client: &Client) -> (Name, Name) {
-    let (alice, bob) = (name("alice"), name("bob"));
+    let alice = name("alice");
+    let bob = name("bob");
     client.register(&alice).await.unwrap();
     client.register(&bob).await.unwrap();
     (alice, bob)
@@ -120,7 +121,8 @@ async fn pipelined_sends_survive_dropped_connections_and_a_killed_server() {
     cluster.servers[1].faults.lock().cut_after = Some(4000);
     let payloads = numbered_payloads(20_000);
     let sender = runtime::spawn({
-        let (bob, payloads) = (bob.clone(), payloads.clone());
+        let bob = bob.clone();
+        let payloads = payloads.clone();
         async move {
             let pending = send_all(&producer, &bob, &payloads).await;
             within(join_all(pending)).await
@@ -195,7 +197,8 @@ async fn pings_keep_idle_connection_alive() {
 #[tokio::test]
 async fn new_consumer_fences_the_old_one() {
     let cluster = Cluster::new(2).await;
-    let (one, two) = (start(settings(&cluster)).await, start(settings(&cluster)).await);
+    let one = start(settings(&cluster)).await;
+    let two = start(settings(&cluster)).await;
     let (_, bob) = pair(&one).await;
     let mut old = one.consume(&bob, 10).await.unwrap();
     let _new = two.consume(&bob, 10).await.unwrap();
@@ -209,7 +212,8 @@ async fn new_consumer_fences_the_old_one() {
 #[tokio::test]
 async fn consumer_replaced_during_failover_is_fenced() {
     let cluster = Cluster::new(2).await;
-    let (one, mut only_b) = (start(settings(&cluster)).await, settings(&cluster));
+    let one = start(settings(&cluster)).await;
+    let mut only_b = settings(&cluster);
     only_b.preferred_server = Some(name("b"));
     let two = start(only_b).await;
     let (_, bob) = pair(&one).await;

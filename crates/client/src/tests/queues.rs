@@ -25,8 +25,10 @@ async fn next(consumer: &mut QueueConsumer) -> Job {
 async fn each_result_appears_once_across_a_failover() {
     let cluster = Cluster::new(2).await;
     let client = start(settings(&cluster)).await;
-    let (input, output) = (create(&client, "in", vec![]).await, create(&client, "out", vec![]).await);
-    let (producer, payloads) = (client.open_anonymous_producer().await.unwrap(), numbered_payloads(500));
+    let input = create(&client, "in", vec![]).await;
+    let output = create(&client, "out", vec![]).await;
+    let producer = client.open_anonymous_producer().await.unwrap();
+    let payloads = numbered_payloads(500);
     let keyed = payloads.iter().map(|payload| Message::from(payload.as_str()).key("k"));
     within(producer.send_batch_to(Recipients::Queue(name("in")), keyed).await.unwrap()).await.unwrap();
     let copy = async |message: Delivery| Ok::<_, Error>([Outgoing::to_queue("out", message.payload)]);

@@ -85,7 +85,8 @@ pub(crate) async fn authenticate(head: &mut Parts, is_stream: bool) -> Result<Ca
     let namespace = select_namespace(&head.headers, namespace)?;
     let context = Context::of(head);
     let certificate = context.link.tls.as_ref().and_then(|tls| tls.certificate.clone());
-    let (is_secure, base_path) = (context.is_secure(), context.used_base_path());
+    let is_secure = context.is_secure();
+    let base_path = context.used_base_path();
     let offer = Offer { ticket, is_stream, is_secure, base_path, has_certificate: certificate.is_some() };
     let (credentials, token_use) = if context.authenticates() { offer.select(head)? } else { (None, TokenUse::Api) };
     let presented =
@@ -251,7 +252,8 @@ mod tests {
 
     #[test]
     fn header_and_query_must_agree_on_the_namespace() {
-        let (headers, name) = (head("GET", &[(NAMESPACE_HEADER, "shop")]).headers, |text| Name::new(text).ok());
+        let headers = head("GET", &[(NAMESPACE_HEADER, "shop")]).headers;
+        let name = |text| Name::new(text).ok();
         assert_eq!(select_namespace(&headers, None), Ok(name("shop")));
         assert_eq!(select_namespace(&headers, name("shop")), Ok(name("shop")));
         assert_eq!(select_namespace(&headers, name("bank")), Err(CredentialError::Namespace));

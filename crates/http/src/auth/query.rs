@@ -24,7 +24,9 @@ pub struct AuthQuery {
 /// # Errors
 /// If either is repeated, or the namespace is not a valid name.
 pub fn parse_auth_query(query: &str) -> Result<AuthQuery, CredentialError> {
-    let (mut ticket, mut namespace, mut rest) = (None, None, Vec::new());
+    let mut ticket = None;
+    let mut namespace = None;
+    let mut rest = Vec::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let value = percent_decode_str(value);

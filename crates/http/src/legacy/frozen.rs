@@ -15,7 +15,8 @@ pub(super) async fn register(
     LegacyBody(fields, _permit): LegacyBody,
 ) -> Result<LegacyResponse, LegacyResponse> {
     let session = caller.connect()?;
-    let (name, target) = (fields.client()?, fields.target_server()?);
+    let name = fields.client()?;
+    let target = fields.target_server()?;
     let server = session.register(&name, &target).await?;
     Ok(LegacyResponse::ok(format!("Client {name} registered on port {}", port(&server))))
 }
@@ -26,7 +27,9 @@ pub(super) async fn share(
     LegacyBody(fields, permit): LegacyBody,
 ) -> Result<LegacyResponse, LegacyResponse> {
     let session = caller.connect()?;
-    let (sender, receiver, message) = (fields.sender()?, fields.receiver()?, fields.message()?);
+    let sender = fields.sender()?;
+    let receiver = fields.receiver()?;
+    let message = fields.message()?;
     let content = encode_content(&Vec::new(), &message);
     let shared = match sender.as_str() {
         // This route has always required a registered sender.

@@ -20,7 +20,8 @@ pub struct QueryError {
 pub fn parse_peek_query(query: &str) -> Result<PeekOptions, QueryError> {
     let error = |name: &str, reason| QueryError { name: name.to_owned(), reason };
     let mut options = PeekOptions::default();
-    let (mut registration, mut epoch) = (None, None);
+    let mut registration = None;
+    let mut epoch = None;
     for pair in query.split('&') {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let integer = || value.parse::<u64>().map_err(|_| error(name, "must be a non-negative integer"));
@@ -46,7 +47,8 @@ pub fn parse_peek_query(query: &str) -> Result<PeekOptions, QueryError> {
     if registration.is_none() && options.after > Offset(0) {
         return Err(error("after", "requires the `registration` of the response that the offset came from"));
     }
-    (options.registration, options.consumer) = (registration, registration.zip(epoch));
+    options.registration = registration;
+    options.consumer = registration.zip(epoch);
     Ok(options)
 }
 
@@ -56,7 +58,8 @@ mod tests {
 
     #[test]
     fn query_selects_what_to_peek() {
-        let (wait, consumer) = (Duration::from_millis(1500), Some((Id(5), Epoch(1))));
+        let wait = Duration::from_millis(1500);
+        let consumer = Some((Id(5), Epoch(1)));
         let all =
             PeekOptions { after: Offset(3), limit: 2, wait, consumer, registration: Some(Id(5)), is_stream: false };
         assert_eq!(parse_peek_query("after=3&limit=2&wait=1.5&registration=5&epoch=1&_=9"), Ok(all));

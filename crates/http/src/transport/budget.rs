@@ -75,7 +75,8 @@ async fn read_bytes(broker: &Broker, mut body: Body) -> Result<(Vec<u8>, BufferP
     let expected = body.size_hint().exact().map_or(max, |length| length as usize);
     let mut bytes = Vec::new();
     let mut permit: BufferPermit = None;
-    let (mut total, mut rejected) = (0, false);
+    let mut total = 0;
+    let mut rejected = false;
     let mut deadline = runtime::now() + limits::HTTP_BODY_TIMEOUT;
     loop {
         let next = runtime::timeout(deadline.saturating_duration_since(runtime::now()), body.frame());
@@ -95,7 +96,8 @@ async fn read_bytes(broker: &Broker, mut body: Body) -> Result<(Vec<u8>, BufferP
             rejected = permit.is_none();
         }
         if rejected {
-            (bytes, permit) = (Vec::new(), None);
+            bytes = Vec::new();
+            permit = None;
         } else {
             bytes.extend_from_slice(&data);
         }
@@ -161,7 +163,10 @@ impl<S> MeteredStream<S> {
     pub fn release(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_sub(bytes);
         if self.bytes <= limits::HTTP_SMALL_BYTES {
-            (self.permit, self.pending_permit, self.deadline, self.transfer) = (None, None, None, None);
+            self.permit = None;
+            self.pending_permit = None;
+            self.deadline = None;
+            self.transfer = None;
         }
     }
 
@@ -173,8 +178,8 @@ impl<S> MeteredStream<S> {
         self.bytes += bytes;
         if self.permit.is_none() && self.bytes > limits::HTTP_SMALL_BYTES {
             self.transfer = self.consumer.as_ref().map(|(caller, consumer)| caller.start_transfer(&[*consumer]));
-            let (broker, max) =
-                (self.broker.clone(), self.broker.settings().max_http_body() - limits::HTTP_SMALL_BYTES);
+            let broker = self.broker.clone();
+            let max = self.broker.settings().max_http_body() - limits::HTTP_SMALL_BYTES;
             self.pending_permit = Some(async move { broker.reserve_request_body(max).await }.boxed());
         }
     }

@@ -73,7 +73,8 @@ impl Io {
         let count = written.as_ref().copied().unwrap_or(0);
         self.progress_bytes += count;
         if count == bytes.len() || self.progress_bytes >= limits::HTTP_CHUNK_BYTES {
-            (self.write_deadline, self.progress_bytes) = (None, 0);
+            self.write_deadline = None;
+            self.progress_bytes = 0;
         }
         Poll::Ready(written)
     }
@@ -124,7 +125,8 @@ impl Write for Io {
         match Pin::new(&mut this.writer).poll_flush(cx) {
             Poll::Pending => this.poll_write_deadline(cx).map(Err),
             ready => {
-                (this.write_deadline, this.progress_bytes) = (None, 0);
+                this.write_deadline = None;
+                this.progress_bytes = 0;
                 ready
             }
         }

@@ -17,7 +17,8 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> Option<String> {
 /// Extracts the trace id from a W3C Trace Context header: `VERSION-TRACE-PARENT-FLAGS`.
 pub(crate) fn trace_of(value: &HeaderValue) -> Option<String> {
     let mut parts = value.to_str().ok()?.split('-');
-    let (version, trace) = (parts.next()?, parts.next()?);
+    let version = parts.next()?;
+    let trace = parts.next()?;
     let hex = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let good =
         version.len() == 2 && trace.len() == 32 && hex(version) && hex(trace) && trace.bytes().any(|b| b != b'0');

@@ -228,7 +228,9 @@ pub(super) fn has_few_values(json: &[u8], max: usize) -> bool {
     if json.len() <= max {
         return true;
     }
-    let (mut values, mut in_text, mut escaped) = (0, false, false);
+    let mut values = 0;
+    let mut in_text = false;
+    let mut escaped = false;
     for byte in json {
         match byte {
             _ if escaped => escaped = false,

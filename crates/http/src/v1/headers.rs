@@ -120,7 +120,8 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Pro
 
 /// Decodes a quoted string, given without its opening quote.
 fn unquote(quoted: &str) -> Option<String> {
-    let (mut characters, mut text) = (quoted.chars(), String::new());
+    let mut characters = quoted.chars();
+    let mut text = String::new();
     loop {
         match characters.next()? {
             '"' => return characters.next().is_none().then_some(text),

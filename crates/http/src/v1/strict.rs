@@ -21,7 +21,8 @@ use crate::transport::F64_EXACT_MAX;
 
 /// Parses a JSON object. The caller limits the number of values that `T` keeps.
 pub(super) fn parse_object<T: DeserializeOwned>(json: &[u8]) -> Result<T, Problem> {
-    let (mut deserializer, path) = (serde_json::Deserializer::from_slice(json), Path::default());
+    let mut deserializer = serde_json::Deserializer::from_slice(json);
+    let path = Path::default();
     let error = match T::deserialize(Strict(&mut deserializer, &path)) {
         Ok(value) => match deserializer.end() {
             Ok(()) => return Ok(value),
@@ -39,7 +40,8 @@ fn problem(json: &[u8], path: Path, error: serde_json::Error) -> Problem {
     if !error.is_data() {
         return Problem::invalid(format!("the request body is not valid JSON: {error}"));
     }
-    let (text, mut path) = (error.to_string(), path.0.into_inner());
+    let text = error.to_string();
+    let mut path = path.0.into_inner();
     let reason = text.rsplit_once(" at line ").map_or(text.as_str(), |(reason, _)| reason);
     // For these errors, serde has the field's name only in its text.
     let prefixes = ["missing field `", "unknown field `", "duplicate field `"];

@@ -159,7 +159,8 @@ fn build() -> utoipa::openapi::OpenApi {
         }
     }
     let schemas = &mut document.components.as_mut().unwrap().schemas;
-    let (rates, retry) = (schemas.remove("Rates").unwrap(), schemas["RetryPolicy"].clone());
+    let rates = schemas.remove("Rates").unwrap();
+    let retry = schemas["RetryPolicy"].clone();
     flatten(schemas.get_mut("Stats").unwrap(), "rates", rates);
     flatten(schemas.get_mut("QueueSettings").unwrap(), "retry", retry);
     document

@@ -10,7 +10,8 @@ use crate::{Model, Owner};
 impl Model {
     pub(super) fn declared_queue_info(&self, namespace: NamespaceId, name: &str) -> Option<DeclaredQueueInfo> {
         let of = self.usable_queue(namespace, name).ok()?;
-        let (declared, consumers) = (of.queue.amqp.clone(), self.subscribed(of.id).len() as u32);
+        let declared = of.queue.amqp.clone();
+        let consumers = self.subscribed(of.id).len() as u32;
         Some(DeclaredQueueInfo {
             is_expiring: consumers == 0 && declared.as_ref().is_some_and(|it| it.rules.expires_ms.is_some()),
             overrides: declared.clone().unwrap_or_default().overrides,
@@ -30,7 +31,8 @@ impl Model {
             .keys_where(|it| it.owner.namespace == actor.namespace && (sees_all || it.owner == Owner::of(actor)));
         ids.retain(|id| after.is_none_or(|after| self.id_base.strip(after) < self.id_base.strip(*id)));
         let describe = |id| {
-            let (open, consumers) = (self.connections[&id].clone(), self.bound_to(id));
+            let open = self.connections[&id].clone();
+            let consumers = self.bound_to(id);
             ConnectionInfo {
                 id,
                 server: open.server,

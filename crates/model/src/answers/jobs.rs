@@ -23,7 +23,9 @@ impl Stored {
     /// The details of this copy in the state `info`, with its whole payload.
     pub(crate) fn details(&self, info: JobInfo) -> JobDetails {
         let arguments = self.message.content.slice_ref(task_and_payload(&self.message.content).1);
-        let (task, sent_at, history) = (self.message.task(), Some(self.message.timestamp), self.attempts.clone());
+        let task = self.message.task();
+        let sent_at = Some(self.message.timestamp);
+        let history = self.attempts.clone();
         JobDetails { task, payload_bytes: arguments.len() as u32, arguments, sent_at, history, ..JobDetails::new(info) }
     }
 }
@@ -62,7 +64,8 @@ impl Model {
 
     /// The messages in a queue's dead-letter queue that name it as their origin.
     fn dead_letters(&self, of: &Destination) -> impl Iterator<Item = (Location, &Stored)> {
-        let (holder, origin) = (self.queue(of.namespace, &self.dead_letter_queue(of)), of.place().address);
+        let holder = self.queue(of.namespace, &self.dead_letter_queue(of));
+        let origin = of.place().address;
         let all = holder
             .into_iter()
             .flat_map(|it| it.messages.iter().map(|(offset, stored)| (Location::DeadLetter(it.id, *offset), stored)));
@@ -109,8 +112,9 @@ impl Model {
 
     fn queued_job(&self, of: &Destination, offset: Offset) -> JobDetails {
         let stored @ Stored { message, history, progress, .. } = &of.messages[&offset];
-        let (attempts, error, progress) =
-            (history.attempts, history.last_error.clone(), progress.as_deref().map(String::from));
+        let attempts = history.attempts;
+        let error = history.last_error.clone();
+        let progress = progress.as_deref().map(String::from);
         let mut job =
             stored.details(JobInfo { attempts, error, progress, ..JobInfo::new(message.id, JobState::Ready) });
         match stored.status {
@@ -121,7 +125,8 @@ impl Model {
                 job.history.extend(lease.granted_at.map(|_| self.attempt(consumer, tag)));
             }
             Status::Retrying(at) => {
-                (job.info.state, job.info.due) = (JobState::Retrying, Some(Deadline::Elapsed(at).utc(self.now)))
+                job.info.state = JobState::Retrying;
+                job.info.due = Some(Deadline::Elapsed(at).utc(self.now));
             }
             Status::Waiting if stored.slot == Slot::Awaited || of.waits_for_key(offset) => {
                 job.info.state = JobState::Blocked
@@ -143,7 +148,8 @@ impl Model {
     pub(super) fn job_details(&self, actor: &Actor, queue: &Name, id: MessageId) -> Result<JobDetails, ErrorCode> {
         let of = self.queue(actor.namespace, queue)?;
         let Some(at) = self.locate(of, id) else { return self.job(of, id).map(JobDetails::new) };
-        let (mut job, sender) = (self.job_at(of, at), self.sender_at(of, at));
+        let mut job = self.job_at(of, at);
+        let sender = self.sender_at(of, at);
         ensure(self.shows_job(actor, of, sender), ErrorCode::NoSuchJob { id })?;
         let shown_bytes = if self.shows_input(actor, of, sender) { limits::SHOWN_PAYLOAD_BYTES_MAX } else { 0 };
         job.arguments = job.arguments.slice_ref(start_of(&job.arguments, shown_bytes));
@@ -178,7 +184,8 @@ impl Model {
         job: &JobRef,
         with_results: bool,
     ) -> Result<Vec<Dependency>, ErrorCode> {
-        let (of, id) = (self.queue(actor.namespace, &job.queue)?, job.id);
+        let of = self.queue(actor.namespace, &job.queue)?;
+        let id = job.id;
         let Some(Node { waiter: Some(waiter @ Waiter { removed: 0, .. }), sender, .. }) =
             self.nodes.get(&self.job_key(of.id, id))
         else {
@@ -193,7 +200,8 @@ impl Model {
     }
 
     fn describe_dependency(&self, position: u32, job @ (_, id): JobKey, with_result: bool) -> Dependency {
-        let (node, of) = (&self.nodes[&job], self.queue_of(job));
+        let node = &self.nodes[&job];
+        let of = self.queue_of(job);
         let found = of
             .filter(|_| node.ended != Some(JobState::Acked))
             .and_then(|of| Some(self.job_at(of, self.locate(of, id)?)));

@@ -20,8 +20,8 @@ impl Destination {
     }
 
     pub(super) fn peek(&self, after: Offset, limit: u32, now: Stamp) -> (Answer, Messages) {
-        let (Page { items, more }, ready) =
-            (page(self.messages_after(after), limit, limits::QUERY_RESULTS_MAX), self.ready());
+        let Page { items, more } = page(self.messages_after(after), limit, limits::QUERY_RESULTS_MAX);
+        let ready = self.ready();
         let states = items.iter().map(|(Delivery { offset, .. }, _)| match self.messages[offset].status {
             Status::Leased(..) => MessageState::InFlight,
             Status::Retrying(at) => MessageState::Retrying { at: Deadline::Elapsed(at).utc(now) },
@@ -34,7 +34,8 @@ impl Destination {
     pub(super) fn read(&self, after: Offset, limit: u32) -> (Answer, Messages) {
         let Page { items, more } = page(self.messages_after(after), limit, limits::READ_MESSAGES_MAX);
         let last = items.last().filter(|_| more).map_or(self.end, |(delivery, _)| delivery.offset);
-        let (next, missed) = (Bookmark { log: self.id, after: last }, self.topic.trimmed.0.saturating_sub(after.0));
+        let next = Bookmark { log: self.id, after: last };
+        let missed = self.topic.trimmed.0.saturating_sub(after.0);
         (Answer::Read { next, missed, end: self.end }, items)
     }
 

@@ -170,8 +170,11 @@ impl Model {
             Query::History { subject, .. } => Answer::History(self.history(namespace, subject)?),
             Query::NamespaceStatus => {
                 let info = self.namespace_info(namespace);
-                let (health, headline, problems) = (Health::Healthy, String::new(), Vec::new());
-                let (namespace, stored_bytes) = (info.name, info.stored_bytes);
+                let health = Health::Healthy;
+                let headline = String::new();
+                let problems = Vec::new();
+                let namespace = info.name;
+                let stored_bytes = info.stored_bytes;
                 Answer::NamespaceStatus(NamespaceStatus { namespace, health, headline, problems, stored_bytes })
             }
             Query::Presence { .. } => Answer::Presence(PresenceChanges { up_to: 0, events: None }),
@@ -226,8 +229,8 @@ impl Model {
             for ((filter, _), subscribed) in destination.subscriptions.iter() {
                 let Place { id: subscriber_id, address: subscriber, .. } = destination.place();
                 if subscriber == *of || matches!(of, Address::Topic(topic) if covers(filter, topic)) {
-                    let (when_full, suspended) =
-                        (subscribed.when_full, self.is_suspended(subscribed, destination, filter));
+                    let when_full = subscribed.when_full;
+                    let suspended = self.is_suspended(subscribed, destination, filter);
                     found.push(Subscription {
                         subscriber,
                         subscriber_id,

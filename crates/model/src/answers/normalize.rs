@@ -44,9 +44,10 @@ impl Normalizer {
                 self.age(&mut page.as_of);
                 page.next = page.next.map(|_| JobCursor::start(page.as_of));
             }
-            Answer::Tasks(tasks) if !self.keeps_ages => {
-                tasks.iter_mut().for_each(|it| (it.recent, it.period) = Default::default())
-            }
+            Answer::Tasks(tasks) if !self.keeps_ages => tasks.iter_mut().for_each(|it| {
+                it.recent = Default::default();
+                it.period = Default::default();
+            }),
             Answer::Inbox(inbox) => self.stats(&mut inbox.stats),
             Answer::Topic(topic) => topic.log.iter_mut().for_each(|log| self.stats(&mut log.stats)),
             Answer::Consumers(page) => page.items.iter_mut().for_each(|consumer| self.age(&mut consumer.stalled_ms)),
@@ -68,12 +69,20 @@ impl Normalizer {
                 *next = next.map(|next| next.min((PUBLISHES, 0)));
             }
             Answer::Access(AccessAnswer::Identity(identity)) => identity.permissions.sort(),
-            Answer::History(history) => (history.end, history.points) = Default::default(),
+            Answer::History(history) => {
+                history.end = Default::default();
+                history.points = Default::default();
+            }
             // A server may take the problems from an earlier scan of the accounts.
             Answer::NamespaceStatus(status) => {
-                (status.health, status.headline, status.problems) = (Health::Healthy, String::new(), Vec::new());
+                status.health = Health::Healthy;
+                status.headline = String::new();
+                status.problems = Vec::new();
             }
-            Answer::Presence(changes) => (changes.up_to, changes.events) = Default::default(),
+            Answer::Presence(changes) => {
+                changes.up_to = Default::default();
+                changes.events = Default::default();
+            }
             _ => {}
         }
         answer

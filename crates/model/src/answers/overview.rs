@@ -43,7 +43,8 @@ impl Model {
             (sort, true) => items.sort_by_key(|item| Reverse(sort_value(sort, item))),
             (sort, false) => items.sort_by_key(|item| sort_value(sort, item)),
         }
-        let (total, depth) = (items.len() as u64, items.iter().map(|item| item.stats.held()).sum());
+        let total = items.len() as u64;
+        let depth = items.iter().map(|item| item.stats.held()).sum();
         let items = page(items.into_iter().skip(query.offset as usize), query.limit, limits::QUERY_RESULTS_MAX).items;
         Overview { total, depth, items, ..Overview::default() }
     }
@@ -56,7 +57,8 @@ impl Model {
             Details::Queue(self.queue_details(of, dead_letters))
         } else {
             let ClientInfo { server, online, last_seen, producers, .. } = self.client_info(of.id);
-            let (idle_ms, sent_per_minute) = (self.now.elapsed.0 - last_seen.0, 0);
+            let idle_ms = self.now.elapsed.0 - last_seen.0;
+            let sent_per_minute = 0;
             Details::Client(ClientDetails {
                 server,
                 online,
@@ -75,7 +77,8 @@ impl Model {
             it.namespace == queue.namespace && it.retry().dead_letter_queue.as_ref() == Some(&queue.name)
         };
         let consumers = self.consumers_of(queue.id).into_iter().map(|id| self.consumer_info(id));
-        let (used, limit) = (self.used(queue.id), self.limit(queue.id));
+        let used = self.used(queue.id);
+        let limit = self.limit(queue.id);
         QueueDetails {
             paused: self.is_paused(queue),
             is_dead_letter_queue: queue.name.ends_with(".dlq") || self.destinations.values().any(chose_it),

@@ -10,7 +10,8 @@ use crate::{Destination, Model, covers};
 
 impl Model {
     pub(super) fn session_info(&self, client: &Destination) -> Option<SessionInfo> {
-        let (session, info) = (self.sessions.get(&client.id)?, self.client_info(client.id));
+        let session = self.sessions.get(&client.id)?;
+        let info = self.client_info(client.id);
         Some(SessionInfo {
             client: info.name,
             server: (info.online && !session.is_offline()).then_some(info.server),
@@ -37,7 +38,8 @@ impl Model {
             Some(after) if after.ends_with(".>") => topic > after && !topic.starts_with(after.trim_end_matches('>')),
             after => Some(topic) > after,
         };
-        let (depth, mut items) = (branch.split('.').count(), Vec::new());
+        let depth = branch.split('.').count();
+        let mut items = Vec::new();
         for (topic, kept) in self.namespaces[&actor.namespace].last_values.iter() {
             if covers(branch, topic) && follows(topic) && self.permits(actor, Action::Monitor, Kind::Topic, topic) {
                 let levels = Vec::from_iter(topic.split('.'));

@@ -23,7 +23,8 @@ impl Model {
             ..Stats::default()
         };
         if of.role == Role::Queue {
-            (stats.ready, stats.in_flight) = (of.ready().len() as u64, count(Stored::is_leased));
+            stats.ready = of.ready().len() as u64;
+            stats.in_flight = count(Stored::is_leased);
             stats.blocked = count(|stored| stored.status == Status::Waiting) - stats.ready;
             stats.consumers =
                 self.subscribed(of.id).iter().filter(|id| self.consumers[*id].attachment.server.is_some()).count()
@@ -31,7 +32,8 @@ impl Model {
         } else {
             let consumer = of.inbox.consumer.as_ref().filter(|consumer| consumer.is_receiving());
             stats.in_flight = consumer.map_or(0, |consumer| of.messages.count().min(consumer.prefetch.into()));
-            (stats.ready, stats.consumers) = (of.messages.count() - stats.in_flight, consumer.is_some().into());
+            stats.ready = of.messages.count() - stats.in_flight;
+            stats.consumers = consumer.is_some().into();
         }
         stats
     }
@@ -117,7 +119,8 @@ impl Model {
         let &Cursor { position, acked, last_seen, ref consumer, .. } = log.topic.cursors.get(name)?;
         let ready = log.count_after(position);
         let counters = Counters { received: acked + ready, acked, ..Counters::default() };
-        let (oldest_age_ms, consumers) = (self.age_after(log, position), consumer.is_some().into());
+        let oldest_age_ms = self.age_after(log, position);
+        let consumers = consumer.is_some().into();
         Some(CursorInfo {
             name: name.clone(),
             bookmark: Bookmark { log: log.id, after: position },

@@ -77,7 +77,8 @@ pub fn follow(model: &mut Model, index: u64, entry: &Bytes, effects: &[String]) 
     let (steps, broken_rule) = model.apply_reported(index, entry, reports);
     if let Some(rule) = broken_rule {
         let reports = Vec::from_iter(effects.iter().filter(|it| WORK.contains(&kind(it))).map(String::as_str));
-        let (expected, actual) = (Some(rule.to_owned()), Some(format!("the reports [{}]", reports.join(", "))));
+        let expected = Some(rule.to_owned());
+        let actual = Some(format!("the reports [{}]", reports.join(", ")));
         return Err(Box::new(Mismatch { index, expected, actual, cause: None, message: None, place: None, steps }));
     }
     // The jobs of a queue that an earlier entry has deleted ended then, even if some were still scheduled.
@@ -152,7 +153,8 @@ fn first_difference<'a>(
     predicted: &'a [Predicted<'a>],
     reported: &'a [String],
 ) -> Option<(Option<&'a Predicted<'a>>, Option<&'a String>)> {
-    let (mut surplus, mut missing) = (Vec::from_iter(reported), None);
+    let mut surplus = Vec::from_iter(reported);
+    let mut missing = None;
     for effect in predicted {
         match surplus.iter().position(|text| **text == effect.text) {
             Some(position) => _ = surplus.remove(position),
@@ -295,7 +297,8 @@ fn effect(event: &Event, caller: Option<(Origin, Principal)>) -> Option<Effect> 
             Effect::ProducerClosed { principal: principal(owner), producer }
         }
         Event::Receipt { owner, index, tracked: Tracked { message, producer, outcome, .. } } => {
-            let (principal, sequence) = (principal(owner), message.sequence);
+            let principal = principal(owner);
+            let sequence = message.sequence;
             Effect::DeliveryReceipt { principal, producer, receipt_index: index, sequence, outcome }
         }
         Event::Presence { namespace, event } => Effect::Presence(namespace, Box::new(event)),

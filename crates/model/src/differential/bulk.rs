@@ -34,7 +34,8 @@ impl Draw<'_> {
 
     /// Messages that are due, or expire, together.
     fn send_burst(&self) -> Option<Bytes> {
-        let ((producer, sequence, confirmed), address) = (self.numbering()?, self.fullest()?.place().address);
+        let (producer, sequence, confirmed) = self.numbering()?;
+        let address = self.fullest()?.place().address;
         let [delay_ms, ttl_ms] = [(); 2].map(|()| self.dice.pick(&[0, 0, 20, 100]));
         let options =
             Some(Box::new(SendOptions { delay_ms, ttl_ms, receipt: self.dice.one_in(4), ..SendOptions::default() }));
@@ -45,15 +46,19 @@ impl Draw<'_> {
     }
 
     fn set_last_value(&self) -> Option<Bytes> {
-        let ((producer, sequence, confirmed), topic) = (self.numbering()?, self.topic());
-        let (ttl_ms, last_value) = (self.dice.pick(&[0, 3000]), Some(LastValue::Set));
-        let (to, options) = (Target::Topic(&topic), SendOptions { ttl_ms, last_value, ..SendOptions::default() });
+        let (producer, sequence, confirmed) = self.numbering()?;
+        let topic = self.topic();
+        let ttl_ms = self.dice.pick(&[0, 3000]);
+        let last_value = Some(LastValue::Set);
+        let to = Target::Topic(&topic);
+        let options = SendOptions { ttl_ms, last_value, ..SendOptions::default() };
         encode(Command::SendWithOptions { producer, sequence, confirmed, to, options }, &[self.content()])
     }
 
     fn replay_all(&self) -> Option<Bytes> {
         let producer = self.dice.choose(self.model.sessions.values().filter(|it| it.is_connected))?.producer;
-        let (source, when_full) = (Source::Topics(self.dice.name(&[">", "a.>"])), self.when_full());
+        let source = Source::Topics(self.dice.name(&[">", "a.>"]));
+        let when_full = self.when_full();
         let subscription = SessionSubscription { includes_parent: true, when_full, is_at_most_once: false, options: 0 };
         let change = SessionChange::Subscribe { source, subscription, replay: Replay::Always };
         encode(Command::UpdateSession { request_id: self.request_id(), producer, change }, &[])
@@ -62,8 +67,10 @@ impl Draw<'_> {
     /// Fills the acked messages that an inbox retains.
     fn ack_all(&self) -> Option<Bytes> {
         let client = self.inbox()?;
-        let (registration, epoch, up_to, name) =
-            (client.id, client.inbox.epoch, client.end, Some(client.name.as_str()));
+        let registration = client.id;
+        let epoch = client.inbox.epoch;
+        let up_to = client.end;
+        let name = Some(client.name.as_str());
         encode(Command::Ack { registration, epoch, up_to, ranges: Vec::new(), request_id: None, name }, &[])
     }
 
@@ -83,7 +90,8 @@ impl Draw<'_> {
     }
 
     fn shrink(&self, of: &Destination) -> Operation {
-        let (dice, name) = (self.dice, of.name.clone());
+        let dice = self.dice;
+        let name = of.name.clone();
         match (dice.below(12), of.role) {
             (0, _) => Operation::UpdateQuotas(vec![ClusterQuota::InboxMessages(dice.rarely(|| 4))]),
             (1 | 2, _) => Operation::Purge(of.place().address),
@@ -95,14 +103,17 @@ impl Draw<'_> {
                 settings: vec![QueueSetting::TtlMs(dice.maybe(|| dice.pick(&[20, 100])))],
             },
             (_, Role::Topic) => {
-                let (max_age_ms, last_per_key) = (dice.rarely(|| 100), !of.topic.retention.last_per_key);
+                let max_age_ms = dice.rarely(|| 100);
+                let last_per_key = !of.topic.retention.last_per_key;
                 let retention =
                     Retention { max_age_ms, max_messages: dice.rarely(|| 2), max_bytes: None, last_per_key };
                 Operation::SetRetention { topic: name, retention: Some(retention) }
             }
             _ => {
-                let (retain_messages, retain_ms) = (dice.pick(&[1, 100, 100, 100]), dice.pick(&[0, 50, 100, 3000]));
-                let (overflow, max_bytes) = (Overflow::DropOldest, dice.one_in(3).then_some(800));
+                let retain_messages = dice.pick(&[1, 100, 100, 100]);
+                let retain_ms = dice.pick(&[0, 50, 100, 3000]);
+                let overflow = Overflow::DropOldest;
+                let max_bytes = dice.one_in(3).then_some(800);
                 Operation::SetInbox {
                     client: name,
                     settings: InboxSettings { overflow, retain_messages, retain_ms, max_bytes },

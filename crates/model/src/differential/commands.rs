@@ -68,7 +68,8 @@ impl Draw<'_> {
         let topics = self.model.destinations.values().filter(|it| it.role == Role::Topic);
         let topic = self.dice.choose(topics.filter(|it| it.tiered().count() < it.messages.size()))?;
         let local = Vec::from_iter(topic.messages.keys().skip(topic.tiered().count()).map(|offset| offset.0));
-        let (first, last) = (self.dice.mostly(local[0]), self.dice.mostly(self.dice.pick(&local)));
+        let first = self.dice.mostly(local[0]);
+        let last = self.dice.mostly(self.dice.pick(&local));
         let object = TieredObject { first: Offset(first), last: Offset(last), nonce: self.dice.below(1000) };
         encode(Command::TierMessages { log: self.model.id_base.strip(topic.id), object }, &[])
     }
@@ -101,8 +102,10 @@ impl Draw<'_> {
 
     /// A run for a queue.
     pub(super) fn send_jobs(&self) -> Option<Bytes> {
-        let ((producer, sequence, confirmed), queue) = (self.numbering()?, self.existing(Role::Queue)?);
-        let (count, is_plain) = (self.dice.pick(&[1, 2, 5]), self.flag());
+        let (producer, sequence, confirmed) = self.numbering()?;
+        let queue = self.existing(Role::Queue)?;
+        let count = self.dice.pick(&[1, 2, 5]);
+        let is_plain = self.flag();
         let contents = Vec::from_iter((0..count).map(|_| self.job_content(is_plain)));
         let options = self.dice.rarely(|| Box::new(self.options()));
         let groups = vec![SendGroup { to: Target::Queue(&queue.name), count, options, keys: Vec::new() }];
@@ -111,7 +114,8 @@ impl Draw<'_> {
     }
 
     fn attach_worker(&self) -> Option<Bytes> {
-        let (queue, transport) = (self.existing(Role::Queue)?, Transport::Push(self.server()));
+        let queue = self.existing(Role::Queue)?;
+        let transport = Transport::Push(self.server());
         let attach =
             Attach::new(self.request_id(), &queue.name, self.queue_source(), transport, self.dice.pick(&[1, 2, 4]));
         encode(attach.at(Epoch(0)), &[])
@@ -129,7 +133,8 @@ impl Draw<'_> {
 
     /// The options that a result of an ack-and-send may have too.
     pub(super) fn options(&self) -> SendOptions {
-        let (dice, delay_ms) = (self.dice, self.dice.rarely(|| self.millis()).unwrap_or(0));
+        let dice = self.dice;
+        let delay_ms = self.dice.rarely(|| self.millis()).unwrap_or(0);
         SendOptions {
             delay_ms,
             ttl_ms: dice.rarely(|| self.millis()).unwrap_or(0),
@@ -142,8 +147,11 @@ impl Draw<'_> {
     }
 
     fn send_with_options(&self) -> Option<Bytes> {
-        let ((producer, sequence, confirmed), dice) = (self.numbering()?, self.dice);
-        let (address, clients, mut options) = (self.address(), dice.some(|| self.client()), self.options());
+        let (producer, sequence, confirmed) = self.numbering()?;
+        let dice = self.dice;
+        let address = self.address();
+        let clients = dice.some(|| self.client());
+        let mut options = self.options();
         let to =
             if dice.one_in(8) { Target::Clients(clients.iter().map(Name::as_str).collect()) } else { address.target() };
         options.last_value = self.last_value().filter(|_| matches!(to, Target::Topic(_)));
@@ -154,14 +162,16 @@ impl Draw<'_> {
     }
 
     fn send_plain(&self) -> Option<Bytes> {
-        let ((producer, sequence, confirmed), dice) = (self.numbering()?, self.dice);
+        let (producer, sequence, confirmed) = self.numbering()?;
+        let dice = self.dice;
         let addresses = if self.flag() { vec![self.address()] } else { dice.some(|| self.address()) };
         if let [Address::Inbox(to)] = &addresses[..]
             && self.flag()
         {
             return encode(Command::Send { producer, sequence, confirmed, to }, &[self.content()]);
         }
-        let (mut groups, mut contents) = (Vec::new(), Vec::new());
+        let mut groups = Vec::new();
+        let mut contents = Vec::new();
         for address in &addresses {
             let count = dice.mostly(dice.pick(&[1, 1, 2, 3])) as usize % 8;
             let options = dice.rarely(|| Box::new(SendOptions { receipt: dice.one_in(4), ..self.options() }));
@@ -224,14 +234,18 @@ impl Draw<'_> {
 
     fn ack(&self) -> Option<Bytes> {
         let client = self.inbox()?;
-        let (registration, epoch, first) = (client.id, self.epoch(client), self.offset(client));
+        let registration = client.id;
+        let epoch = self.epoch(client);
+        let first = self.offset(client);
         let (up_to, ranges) = self.dice.pick(&[(first, vec![]), (Offset(0), vec![(first, Offset(first.0 + 1))])]);
-        let (request_id, name) = (self.dice.maybe(|| self.request_id()), self.dice.maybe(|| client.name.as_str()));
+        let request_id = self.dice.maybe(|| self.request_id());
+        let name = self.dice.maybe(|| client.name.as_str());
         encode(Command::Ack { registration, epoch, up_to, ranges, request_id, name }, &[])
     }
 
     fn settle(&self) -> Option<Bytes> {
-        let ((consumer, mut first), mut settlements) = (self.lease()?, Vec::new());
+        let (consumer, mut first) = self.lease()?;
+        let mut settlements = Vec::new();
         let started = Tag(self.dice.near(first.0));
         for _ in 0..self.dice.pick(&[1, 1, 2]) {
             let settlement = self.settlement();
@@ -246,8 +260,11 @@ impl Draw<'_> {
     }
 
     fn receive(&self) -> Option<Bytes> {
-        let (request_id, queue, lease_ms) = (self.request_id(), &self.queue(), self.dice.maybe(|| self.millis()));
-        let (max_messages, max_bytes) = (self.limit(), self.dice.pick(&[0, 18, 1000]));
+        let request_id = self.request_id();
+        let queue = &self.queue();
+        let lease_ms = self.dice.maybe(|| self.millis());
+        let max_messages = self.limit();
+        let max_bytes = self.dice.pick(&[0, 18, 1000]);
         encode(
             Command::Receive {
                 request_id,
@@ -287,7 +304,8 @@ impl Draw<'_> {
                 (client.name.clone(), source, self.transport(), self.epoch(client))
             }
             _ => {
-                let (log, cursor) = (self.existing(Role::Topic)?, self.cursor());
+                let log = self.existing(Role::Topic)?;
+                let cursor = self.cursor();
                 let epoch = log.topic.cursors.get(&cursor).map_or(Epoch(0), |cursor| cursor.epoch);
                 (log.name.clone(), ConsumerSource::Cursor { cursor, start: self.start() }, Transport::Poll, epoch)
             }
@@ -321,7 +339,8 @@ impl Draw<'_> {
     }
 
     fn open_session(&self) -> Option<Bytes> {
-        let (name, expiry_ms) = (self.client(), self.dice.maybe(|| self.millis()));
+        let name = self.client();
+        let expiry_ms = self.dice.maybe(|| self.millis());
         let session = self.model.inbox(self.actor.namespace, &name).and_then(|it| self.model.sessions.get(&it.id));
         let will =
             Will { topic: self.topic(), last_value: self.last_value(), ttl_ms: self.millis(), delay_ms: self.millis() };
@@ -336,7 +355,8 @@ impl Draw<'_> {
     }
 
     fn update_session(&self) -> Option<Bytes> {
-        let (dice, client) = (self.dice, self.inbox()?);
+        let dice = self.dice;
+        let client = self.inbox()?;
         let session = self.model.sessions.get(&client.id)?;
         let source = match dice.below(6) {
             0 => Source::Queue(self.queue()),
@@ -346,7 +366,8 @@ impl Draw<'_> {
         let change = match dice.below(10) {
             0 => SessionChange::Unsubscribe(dice.choose(session.subscriptions.keys().cloned()).unwrap_or(source)),
             1 => {
-                let (includes_parent, other) = (self.flag(), (valid_name("a.>"), self.topic()));
+                let includes_parent = self.flag();
+                let other = (valid_name("a.>"), self.topic());
                 let unfinished = session.replays.iter().next().filter(|_| !dice.one_in(4));
                 let (filter, from) = unfinished.map_or(other, |(filter, from)| (filter.clone(), from.clone()));
                 SessionChange::ContinueReplay { filter, includes_parent, from }
@@ -379,7 +400,8 @@ impl Draw<'_> {
     }
 
     fn server_command(&self) -> Option<Bytes> {
-        let (level, until) = (FeatureLevel(self.dice.pick(&[1, 2])), Time(self.dice.near(self.model.now.elapsed.0)));
+        let level = FeatureLevel(self.dice.pick(&[1, 2]));
+        let until = Time(self.dice.near(self.model.now.elapsed.0));
         let command = match self.dice.below(7) {
             6 => Command::DeclareZone { zone: self.dice.pick(&[None, Some("east"), Some("west"), Some("no zone")]) },
             0 => Command::DeclareFeatureLevel { supported: level },

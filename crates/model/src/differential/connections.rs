@@ -23,7 +23,8 @@ impl Draw<'_> {
     }
 
     fn lifetime_arguments(&self) -> Arguments {
-        let (dice, millis) = (self.dice, || Value::Integer(self.millis() as i64));
+        let dice = self.dice;
+        let millis = || Value::Integer(self.millis() as i64);
         let all = [
             ("x-expires", dice.maybe(millis)),
             ("x-message-ttl", dice.rarely(millis)),
@@ -74,7 +75,9 @@ impl Draw<'_> {
     /// A `basic.consume` or a `basic.get`.
     pub(super) fn consume_bound(&self) -> Option<Bytes> {
         let Some(connection) = self.open_connection_id() else { return self.open_or_close_connection() };
-        let (request_id, queue, label) = (self.request_id(), &self.consumed_queue(), self.label());
+        let request_id = self.request_id();
+        let queue = &self.consumed_queue();
+        let label = self.label();
         if self.dice.one_in(3) {
             let connection = Some(connection);
             return encode(
@@ -118,7 +121,8 @@ impl Draw<'_> {
                     priority: 0,
                     label: self.label(),
                 };
-                let (request_id, queue) = (of.attachment.request.as_ref()?.id, of.queue.address.name()?);
+                let request_id = of.attachment.request.as_ref()?.id;
+                let queue = of.queue.address.name()?;
                 Attach::new(request_id, queue, source, Transport::Push(self.server()), 2).at(Epoch(0))
             }
             _ => {

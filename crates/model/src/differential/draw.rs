@@ -117,7 +117,8 @@ pub(super) fn logged_in(dice: &Dice, model: &Model, actors: &[Actor]) -> Actor {
     let subject = subject.map(|it| match it.is_external() {
         false => model.stored_user(it.namespace, &it.name),
         true => {
-            let (issued_at, roles) = (model.now.minus_ms(dice.below(20)).utc, vec![dice.name(&["custom", "app"])]);
+            let issued_at = model.now.minus_ms(dice.below(20)).utc;
+            let roles = vec![dice.name(&["custom", "app"])];
             let claims = Claims { roles, issued_at, expires_at: issued_at.plus_ms(dice.pick(&[20, 1000])) };
             Subject { kind: UserKind::External(claims), ..Subject::clone(&it) }.into()
         }

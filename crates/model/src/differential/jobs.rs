@@ -24,7 +24,8 @@ impl Draw<'_> {
 
     /// Mostly a setting of the limits on leases, or of the results.
     pub(super) fn job_setting(&self) -> QueueSetting {
-        let (dice, is_set) = (self.dice, !self.dice.one_in(4));
+        let dice = self.dice;
+        let is_set = !self.dice.one_in(4);
         let rate = RateLimit { count: dice.pick(&[1, 1, 3]), per_ms: self.millis(), burst: dice.pick(&[1, 2, 4]) };
         // Drawing by kind includes a new setting from the start.
         let kinds = DECLARATIONS.iter().map(|declaration| declaration.kind);
@@ -43,7 +44,8 @@ impl Draw<'_> {
 
     /// Results and progress are rarely larger than the protocol allows.
     pub(super) fn settlement(&self) -> Settlement {
-        let (dice, excess) = (self.dice, usize::from(self.dice.one_in(200)));
+        let dice = self.dice;
+        let excess = usize::from(self.dice.one_in(200));
         let result_bytes = dice.pick(&[0, 3, 300, 1500, 6000, 60_000, 60_000]) + excess * limits::JOB_RESULT_BYTES_MAX;
         match dice.below(12) {
             0 => Settlement::Ack,
@@ -58,7 +60,9 @@ impl Draw<'_> {
 
     /// A queue, and usually the id of a job that it has or has had.
     pub(super) fn job(&self) -> (Name, MessageId) {
-        let (dice, model, name) = (self.dice, self.model, self.queue());
+        let dice = self.dice;
+        let model = self.model;
+        let name = self.queue();
         let of = model.queue(self.actor.namespace, &name).ok();
         let id = match dice.below(8) {
             0 => dice.choose(model.pending().map(|(.., stored)| stored.message.id)),
@@ -113,7 +117,8 @@ impl Draw<'_> {
 
     /// Usually a valid step. The others have a wrong revision, or instants that are handled, unordered or not yet due.
     pub(super) fn step(&self) -> Option<ScheduleStep> {
-        let (dice, now) = (self.dice, self.model.now.utc);
+        let dice = self.dice;
+        let now = self.model.now.utc;
         let (id, stored) = dice.choose(self.model.schedules.iter())?;
         let recent = (stored.status.handled_up_to.0 + 1).max(now.0.saturating_sub(dice.pick(&[5, 5000])))..=now.0;
         let mut instants = Vec::from_iter(recent.take(dice.below(5) as usize).map(Timestamp));

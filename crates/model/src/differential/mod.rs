@@ -93,17 +93,18 @@ struct Run {
 
 impl Run {
     fn new(dice: &Dice, budget: Option<u64>) -> Self {
-        let (id_base, actors) = (IdBase(dice.below(1 << 48)), draw::actors(dice));
+        let id_base = IdBase(dice.below(1 << 48));
+        let actors = draw::actors(dice);
         let weighted =
             KINDS.iter().enumerate().flat_map(|(kind, (weight, _))| vec![kind; weight * dice.pick(&[0, 1, 1, 3])]);
-        let (earlier, submitted, steps) = Default::default();
-        let (limits, fanout_limit) = (
-            budget.map(WorkLimits::capped_at).unwrap_or_default(),
-            budget.filter(|_| id_base.0 % 2 == 0).map(|rows| rows * rows),
-        );
+        let earlier = Default::default();
+        let submitted = Default::default();
+        let steps = Default::default();
+        let limits = budget.map(WorkLimits::capped_at).unwrap_or_default();
+        let fanout_limit = budget.filter(|_| id_base.0.is_multiple_of(2)).map(|rows| rows * rows);
         let replica = Replica::new(id_base, fanout_limit.map_or(limits, |units| limits.with_fanout(units)));
-        let (model, kinds) =
-            (Model { work_limit: budget, fanout_limit, ..Model::new(id_base) }, weighted.chain([0]).collect());
+        let model = Model { work_limit: budget, fanout_limit, ..Model::new(id_base) };
+        let kinds = weighted.chain([0]).collect();
         let mut run = Self {
             replica,
             model,
@@ -195,7 +196,8 @@ impl Run {
     fn step(&mut self, dice: &Dice) {
         match dice.below(50) {
             0 if dice.one_in(4) => {
-                let (id_base, applied) = (IdBase(dice.below(1 << 48)), self.model.applied + 10);
+                let id_base = IdBase(dice.below(1 << 48));
+                let applied = self.model.applied + 10;
                 let revoked_at = dice.one_in(3).then_some(self.model.now.utc);
                 let is_paused = dice.one_in(2);
                 self.replica.restore(id_base, applied, revoked_at, is_paused);
@@ -248,7 +250,8 @@ impl Run {
     }
 
     fn draw_entry(&mut self, dice: &Dice) -> Bytes {
-        let (stamp, mut batches) = (self.draw_stamp(dice), Vec::new());
+        let stamp = self.draw_stamp(dice);
+        let mut batches = Vec::new();
         let follows_outage = dice.one_in(if stamp.elapsed.0 > self.model.now.elapsed.0 + 100 { 3 } else { 12 });
         for _ in 0..dice.pick(&[1, 1, 2, 4]) {
             // A batch can refer to what the earlier ones of its entry create.
@@ -259,7 +262,10 @@ impl Run {
             match (dice.below(100), &mut batch.header) {
                 (0, header) => header.sequence -= 1,
                 (1, header) => header.sequence += 1,
-                (2, header) => (header.origin.boot, header.sequence) = (dice.near(header.origin.boot), 1),
+                (2, header) => {
+                    header.origin.boot = dice.near(header.origin.boot);
+                    header.sequence = 1;
+                }
                 (3, header) => header.formed_at = dice.maybe(|| Time(0)),
                 (4, header) => header.commands = header.commands.saturating_sub(1),
                 _ => {}
@@ -340,11 +346,13 @@ impl Run {
     /// The model cannot follow a corrupt checkpoint, but whatever loads from one must not panic.
     fn use_corrupt_checkpoints(&mut self, dice: &Dice) {
         self.replica.flush();
-        let (intact, actor) = (self.model.clone(), Actor::default());
+        let intact = self.model.clone();
+        let actor = Actor::default();
         for _ in 0..2 {
             let Some(mut state) = self.replica.load_corrupt(dice) else { continue };
             for index in (intact.applied + 1..).take(6) {
-                let (query, entry) = (Draw { dice, model: &self.model, actor: &actor }.query(), self.draw_entry(dice));
+                let query = Draw { dice, model: &self.model, actor: &actor }.query();
+                let entry = self.draw_entry(dice);
                 let _ = state.answer(&Grants::unrestricted(actor.namespace), &query, Time(0), usize::MAX);
                 let _ = state.apply_entry(index, &entry, &mut |_| {});
                 self.model.apply(index, &entry);
@@ -394,7 +402,8 @@ impl Run {
 
 /// The batch that a replica would forward next.
 fn next_batch(model: &Model, replica_id: ReplicaId, submitted: &[Submitted]) -> Batch {
-    let (mut frames, mut commands) = (BytesMut::new(), 0);
+    let mut frames = BytesMut::new();
+    let mut commands = 0;
     for (actor, payload) in submitted {
         let (command, content) = Command::decode(payload).expect("the command was admitted");
         Command::ActAs(actor.clone()).put(&mut frames, &[]);
@@ -402,7 +411,9 @@ fn next_batch(model: &Model, replica_id: ReplicaId, submitted: &[Submitted]) -> 
         commands += command.id_count();
     }
     let (boot, last) = model.servers.batches.get(&replica_id).copied().unwrap_or((1, 0));
-    let (origin, bytes, formed_at) = (Origin { replica_id, boot }, frames.len() as u32, Some(model.now.elapsed));
+    let origin = Origin { replica_id, boot };
+    let bytes = frames.len() as u32;
+    let formed_at = Some(model.now.elapsed);
     let header = BatchHeader { scope: Scope::DEFAULT, origin, sequence: last + 1, bytes, commands, formed_at };
     Batch { header, frames: frames.freeze() }
 }

@@ -19,7 +19,8 @@ use crate::state::valid_name;
 impl Draw<'_> {
     /// The operations that create the namespace and the users of a history's actors.
     pub(super) fn first_users(&self) -> Vec<Operation> {
-        let (custom, permissions) = (valid_name("custom"), (0..12).map(|_| self.permission()).collect());
+        let custom = valid_name("custom");
+        let permissions = (0..12).map(|_| self.permission()).collect();
         let roles = || vec![custom.clone(), self.dice.name(&["custom", "app", "app", "admin", "monitor"])];
         vec![
             Access(AccessChange::CreateNamespace { namespace: valid_name("other"), quotas: vec![] }),
@@ -97,7 +98,9 @@ impl Draw<'_> {
     }
 
     pub(super) fn client_operation(&self) -> Option<Operation> {
-        let (dice, name, server) = (self.dice, self.client(), valid_name(self.server()));
+        let dice = self.dice;
+        let name = self.client();
+        let server = valid_name(self.server());
         Some(match dice.below(13) {
             0..3 => Register { name, server },
             3 => Deregister { name, registration: self.inbox().map(|client| client.id).filter(|_| self.flag()) },
@@ -106,7 +109,8 @@ impl Draw<'_> {
             6 => CloseProducer { producer: self.producer()?.0 },
             7..10 => OpenProducer { name },
             _ => {
-                let (overflow, max_bytes) = (self.overflow(), self.max_bytes());
+                let overflow = self.overflow();
+                let max_bytes = self.max_bytes();
                 let settings =
                     InboxSettings { overflow, retain_messages: self.limit(), retain_ms: self.millis(), max_bytes };
                 SetInbox { client: name, settings }
@@ -116,12 +120,14 @@ impl Draw<'_> {
 
     pub(super) fn nack_inbox(&self) -> Option<Operation> {
         let client = self.inbox()?;
-        let (epoch, offset) = (self.epoch(client), self.offset(client));
+        let epoch = self.epoch(client);
+        let offset = self.offset(client);
         Some(NackInbox { client: client.name.clone(), registration: client.id, epoch, offset, nack: self.nack() })
     }
 
     pub(super) fn queue_operation(&self) -> Option<Operation> {
-        let (dice, queue) = (self.dice, self.queue());
+        let dice = self.dice;
+        let queue = self.queue();
         let (id, offset) =
             self.model.queue(self.actor.namespace, &queue).map(|it| (it.id, self.offset(it))).unwrap_or_default();
         Some(match dice.below(14) {
@@ -165,7 +171,8 @@ impl Draw<'_> {
     }
 
     pub(super) fn cluster_operation(&self) -> Operation {
-        let (dice, server) = (self.dice, valid_name(self.server()));
+        let dice = self.dice;
+        let server = valid_name(self.server());
         let quota = || match dice.below(16) {
             10 | 11 => ClusterQuota::OfflineSessionBytes(265 * dice.below(6)),
             12 | 13 => ClusterQuota::OfflineBytes(265 * dice.below(12)),
@@ -206,7 +213,10 @@ impl Draw<'_> {
     }
 
     pub(super) fn access_change(&self) -> AccessChange {
-        let (dice, user, role, namespace) = (self.dice, self.user(), self.role(), self.namespace());
+        let dice = self.dice;
+        let user = self.user();
+        let role = self.role();
+        let namespace = self.namespace();
         let quota = || match dice.below(4) {
             0 => NamespaceQuota::Connections(self.max_messages()),
             1 => NamespaceQuota::MessagesPerSecond(self.max_messages()),

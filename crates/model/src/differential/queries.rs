@@ -11,7 +11,10 @@ use super::draw::Draw;
 
 impl Draw<'_> {
     pub(super) fn query(&self) -> Query {
-        let (dice, limit, after, topic) = (self.dice, self.limit(), Offset(self.dice.below(3)), self.log());
+        let dice = self.dice;
+        let limit = self.limit();
+        let after = Offset(self.dice.below(3));
+        let topic = self.log();
         let client = self.inbox().map(|client| client.id).filter(|_| dice.one_in(3));
         match dice.below(64) {
             46.. => self.job_query(),
@@ -83,7 +86,8 @@ impl Draw<'_> {
     }
 
     fn access_query(&self) -> AccessQuery {
-        let (dice, limit) = (self.dice, self.limit());
+        let dice = self.dice;
+        let limit = self.limit();
         match dice.below(12) {
             0 => AccessQuery::Users { after: dice.rarely(|| self.user()), limit },
             1 if dice.one_in(2) => AccessQuery::HasPasswordHash { user: self.user(), hash: "imported".into() },

@@ -39,7 +39,8 @@ impl Draw<'_> {
 
     /// Declares a queue. If it exists, this changes its rules, or deletes it while dead letters wait.
     pub(super) fn set_message_rules(&self) -> Option<Bytes> {
-        let (name, mut arguments) = (self.routed_queue(), self.message_rules());
+        let name = self.routed_queue();
+        let mut arguments = self.message_rules();
         self.change_routing(match self.model.queue(self.actor.namespace, &name) {
             Ok(queue) if self.model.waiting_dead_letters(queue.id) > 2 && self.flag() => {
                 RoutingChange::DeleteQueue { name, if_unused: false, if_empty: false }
@@ -56,7 +57,8 @@ impl Draw<'_> {
 
     /// A run of messages with priorities and different sizes.
     pub(super) fn send_ranked(&self) -> Option<Bytes> {
-        let ((producer, sequence, confirmed), queue) = (self.numbering()?, self.queue_with_rules()?);
+        let (producer, sequence, confirmed) = self.numbering()?;
+        let queue = self.queue_with_rules()?;
         let content = |_| {
             let mut headers = self.dice.rarely(|| self.headers()).unwrap_or_default();
             headers.extend(self.dice.maybe(|| (PRIORITY.to_owned(), self.dice.below(8).to_string())));

@@ -17,8 +17,12 @@ use crate::{Attachment, Messages, Model, Role};
 
 /// Compares a random sample of reads.
 pub(super) fn compare(replica: &Replica, draw: &Draw<'_>, has_routing: bool) {
-    let (state, model, now) = (&replica.state, draw.model, draw.model.now.utc);
-    let (hash, login, namespace) = (draw.token(), draw.login(), draw.actor.namespace);
+    let state = &replica.state;
+    let model = draw.model;
+    let now = draw.model.now.utc;
+    let hash = draw.token();
+    let login = draw.login();
+    let namespace = draw.actor.namespace;
     assert_eq!(state.login_with_token(hash, now).map(|(login, _)| login), model.login_with_token(hash, now));
     assert_eq!(state.grants(&login, namespace, now).map(|it| it.actor().clone()), model.act_as(&login, namespace, now));
     let name = draw.dice.pick(&["alice", "other/alice", "admin"]);
@@ -51,7 +55,8 @@ pub(super) fn compare(replica: &Replica, draw: &Draw<'_>, has_routing: bool) {
 }
 
 fn compare_query(replica: &Replica, model: &Model, grants: &Grants, query: &Query) {
-    let (state, normalizer) = (&replica.state, Normalizer { keeps_ages: true });
+    let state = &replica.state;
+    let normalizer = Normalizer { keeps_ages: true };
     let expected = model.answer_with_messages(grants.actor(), query);
     let actual = match (query, &expected) {
         // The broker checks permissions, and limits the listing of tokens to the caller.
@@ -86,7 +91,9 @@ fn compare_query(replica: &Replica, model: &Model, grants: &Grants, query: &Quer
 
 /// Reads all pages of a search. They are so small that counts need several too.
 fn compare_search(replica: &Replica, model: &Model, grants: &Grants, search: &JobSearch) {
-    let (mut from, mut jobs, mut counts) = (search.from, Vec::new(), Vec::new());
+    let mut from = search.from;
+    let mut jobs = Vec::new();
+    let mut counts = Vec::new();
     let as_of = loop {
         let query = Query::Jobs(Box::new(JobSearch { from, ..search.clone() }));
         let max_bytes = if search.limit == 0 { 1000 } else { 4000 };
@@ -119,7 +126,8 @@ fn compare_tiered_read(replica: &Replica, model: &Model, grants: &Grants, query:
     let (_, object) =
         model.destinations[&page.next.log].topic.objects.range(Offset(page.offsets[0].start)..).next().unzip();
     assert_eq!(Some(&page.object), object, "{query:?}");
-    let (mut shorter, offsets) = (query.clone(), Vec::from_iter(page.offsets.into_iter().flatten().map(Offset)));
+    let mut shorter = query.clone();
+    let offsets = Vec::from_iter(page.offsets.into_iter().flatten().map(Offset));
     if let (Query::Read { limit, .. }, Ok((_, all))) = (&mut shorter, model.answer_with_messages(grants.actor(), query))
     {
         *limit = all.iter().filter(|(delivery, _)| delivery.offset <= page.object.last).count() as u32;
@@ -134,7 +142,8 @@ fn compare_tiered_read(replica: &Replica, model: &Model, grants: &Grants, query:
 
 /// Compares the totals that the status and the metrics show, which leave out internal objects.
 fn compare_totals(replica: &Replica, model: &Model) {
-    let (totals, all) = (replica.state.visible_totals(), || model.destinations.values());
+    let totals = replica.state.visible_totals();
+    let all = || model.destinations.values();
     let with_role = |role: Role| all().filter(move |it| it.role == role);
     let counted = || with_role(Role::Client).chain(with_role(Role::Queue));
     // The status sums the queues by namespace, so those of a deleted one stop counting at once.
@@ -197,8 +206,10 @@ fn compare_inbox(replica: &Replica, draw: &Draw<'_>) {
     let view = replica.state.consumer(client.id).expect("the client is registered");
     assert_eq!((view.epoch, view.acked, view.end), (client.inbox.epoch, client.floor(), client.end));
     assert_eq!(view.attached, client.inbox.consumer.as_ref().is_some_and(Attachment::is_receiving));
-    let (after, limit) = (Offset(draw.offset(client).0.saturating_sub(2)), draw.limit());
-    let (first, last) = (Offset(after.0 + 1), Offset(after.0 + 3));
+    let after = Offset(draw.offset(client).0.saturating_sub(2));
+    let limit = draw.limit();
+    let first = Offset(after.0 + 1);
+    let last = Offset(after.0 + 3);
     let runs = replica.state.backlog(client.id, first, limit as usize, usize::MAX).expect("a readable checkpoint");
     assert_eq!(replica.messages(&runs), client.backlog(after, limit).1, "{}", client.place());
     assert_eq!(

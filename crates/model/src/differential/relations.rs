@@ -22,13 +22,15 @@ use crate::{Node, Role, Waiter};
 impl Draw<'_> {
     /// A step in the life of a flow. The other commands would rarely finish one, or fail and retry a part of it.
     pub(super) fn flow_command(&self) -> Option<Bytes> {
-        let (dice, queue) = (self.dice, self.busy_queue());
+        let dice = self.dice;
+        let queue = self.busy_queue();
         match dice.below(28) {
             _ if self.producer().is_none() => self.operate(Operation::OpenProducer { name: valid_name(ANONYMOUS) }),
             0..9 => self.send_related(),
             9..12 => self.send_unique(),
             12..18 | 24.. => self.finish_job().or_else(|| {
-                let (request_id, label) = (self.request_id(), self.label());
+                let request_id = self.request_id();
+                let label = self.label();
                 encode(
                     Command::Receive {
                         request_id,
@@ -80,9 +82,11 @@ impl Draw<'_> {
     }
 
     fn send_to(&self, target: JobTarget, mut options: SendOptions) -> Option<Bytes> {
-        let ((producer, sequence, confirmed), to) = (self.numbering()?, Target::Job(Arc::new(target)));
+        let (producer, sequence, confirmed) = self.numbering()?;
+        let to = Target::Job(Arc::new(target));
         options.idempotency_key = self.dice.one_in(12).then(|| self.dice.below(12).into());
-        (options.receipt, options.packet_id) = (self.dice.one_in(60), self.dice.rarely(|| 1));
+        options.receipt = self.dice.one_in(60);
+        options.packet_id = self.dice.rarely(|| 1);
         encode(Command::SendWithOptions { producer, sequence, confirmed, to, options }, &[self.job_content(false)])
     }
 
@@ -141,8 +145,9 @@ impl Draw<'_> {
 
     fn job_change(&self) -> JobChange {
         use JobAction::*;
-        let (dice, queue, action) =
-            (self.dice, self.busy_queue(), self.dice.pick(&[Retry, Retry, Retry, Cancel, Delete, RunNow]));
+        let dice = self.dice;
+        let queue = self.busy_queue();
+        let action = self.dice.pick(&[Retry, Retry, Retry, Cancel, Delete, RunNow]);
         let filter = JobFilter { states: action.states().into(), ..JobFilter::default() };
         let found = self.model.queue(self.actor.namespace, &queue).map(|of| self.model.search(of, &filter, u64::MAX));
         let mut jobs = dice.some(|| dice.choose(found.iter().flatten()).map_or_else(|| self.job().1, |it| it.info.id));
@@ -152,7 +157,8 @@ impl Draw<'_> {
     }
 
     pub(super) fn job_query(&self) -> Query {
-        let (dice, limit) = (self.dice, self.limit());
+        let dice = self.dice;
+        let limit = self.limit();
         let job = || self.related(|node| node.waiter.is_some()).unwrap_or_else(|| self.any_job());
         match dice.below(10) {
             0 => Query::Tasks(self.busy_queue()),
@@ -165,7 +171,8 @@ impl Draw<'_> {
                 with_results: !dice.one_in(4),
             },
             _ => {
-                let (filter, from) = (self.job_filter(), self.as_of().map(JobCursor::start));
+                let filter = self.job_filter();
+                let from = self.as_of().map(JobCursor::start);
                 Query::Jobs(Box::new(JobSearch { queue: self.busy_queue(), filter, from, limit }))
             }
         }

@@ -127,7 +127,8 @@ impl Replica {
 
     pub fn restore(&mut self, id_base: IdBase, applied: u64, revoked_at: Option<Timestamp>, is_paused: bool) {
         self.flush();
-        let (backup, mut renewal) = (MemoryStore::default(), IdRenewal::new(id_base));
+        let backup = MemoryStore::default();
+        let mut renewal = IdRenewal::new(id_base);
         revoked_at.into_iter().for_each(|at| renewal.revoke_credentials(at));
         for (key, value) in self.disk.records.records() {
             backup.apply(restored_record(&key, &value, applied).expect("a valid record").as_slice());

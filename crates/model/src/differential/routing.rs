@@ -136,7 +136,8 @@ impl Draw<'_> {
     }
 
     fn binding(&self) -> Binding {
-        let (dice, text) = (self.dice, |text: &str| Value::Text(text.to_owned()));
+        let dice = self.dice;
+        let text = |text: &str| Value::Text(text.to_owned());
         if let Some(stored) = dice.choose(self.model.bindings.values()).filter(|_| dice.one_in(6)) {
             return stored.binding.clone();
         }
@@ -178,8 +179,10 @@ impl Draw<'_> {
 
     /// One message or a run, for an exchange or a queue.
     fn send_routed(&self) -> Option<Bytes> {
-        let ((producer, sequence, confirmed), dice) = (self.numbering()?, self.dice);
-        let (Binding { source, key, .. }, queue) = (self.existing_binding(), self.routed_queue());
+        let (producer, sequence, confirmed) = self.numbering()?;
+        let dice = self.dice;
+        let Binding { source, key, .. } = self.existing_binding();
+        let queue = self.routed_queue();
         let exchange = dice.maybe(|| dice.rarely(|| self.exchange_or_default()).unwrap_or(source.to_string()));
         let key = if self.flag() { key } else { self.routing_key() };
         let to = exchange.as_deref().map_or(Target::Queue(&queue), Target::Exchange);
@@ -189,7 +192,8 @@ impl Draw<'_> {
             ..SendOptions::default()
         };
         let options = if dice.one_in(12) { self.options() } else { usual };
-        let (count, first) = (dice.pick(&[1, 1, 2, 4]), self.routed_content(exchange.as_deref(), &key));
+        let count = dice.pick(&[1, 1, 2, 4]);
+        let first = self.routed_content(exchange.as_deref(), &key);
         if count == 1 && self.flag() {
             return encode(Command::SendWithOptions { producer, sequence, confirmed, to, options }, &[first]);
         }
@@ -202,7 +206,8 @@ impl Draw<'_> {
     }
 
     pub(super) fn routing_query(&self) -> RoutingQuery {
-        let (dice, limit) = (self.dice, self.limit());
+        let dice = self.dice;
+        let limit = self.limit();
         match dice.below(8) {
             0 => RoutingQuery::Exchange(self.exchange()),
             1 => RoutingQuery::Exchanges { after: dice.maybe(|| self.exchange()), limit },

@@ -35,7 +35,8 @@ impl Model {
         reports: WorkReports,
     ) -> (Vec<Step>, Option<&'static str>) {
         let (header, batches) = decode_entry(entry).expect("a committed entry can be decoded");
-        (self.applied, self.entry.work.reports) = (index, reports);
+        self.applied = index;
+        self.entry.work.reports = reports;
         let previous = self.now.elapsed;
         if header.time.elapsed >= previous {
             self.now = header.time;
@@ -50,16 +51,19 @@ impl Model {
         self.start_work(batches.iter().map(|batch| u64::from(batch.header.commands)).sum());
         self.resume_work();
         self.fire_timers();
-        let (mut steps, mut next_id) = (vec![self.step(Cause::Timers)], Id::at(index, 0).0);
+        let mut steps = vec![self.step(Cause::Timers)];
+        let mut next_id = Id::at(index, 0).0;
         for batch in batches {
-            let (header, outcome) = (batch.header, self.admit_batch(batch.header));
+            let header = batch.header;
+            let outcome = self.admit_batch(batch.header);
             steps.push(self.step(Cause::Batch(header, outcome)));
             if outcome == BatchOutcome::Applied {
                 self.apply_batch(batch, next_id, &mut steps);
             }
             next_id += u64::from(header.commands);
         }
-        (self.entry.work.step, self.entry.work.namespace) = (u32::MAX, None);
+        self.entry.work.step = u32::MAX;
+        self.entry.work.namespace = None;
         self.expire_sessions();
         self.end_deleted();
         if self.entry.has_ended_connection {
@@ -84,7 +88,8 @@ impl Model {
             return None;
         }
         let mut model = Self { applied: self.applied + 1, ..self.clone() };
-        let (origin, id) = (restante_proto::Origin { replica_id: 0, boot: 0 }, Id::at(model.applied, 0));
+        let origin = restante_proto::Origin { replica_id: 0, boot: 0 };
+        let id = Id::at(model.applied, 0);
         let call = Applied { origin, actor: actor.clone(), id, payload: payload.clone(), is_stale: false };
         model.apply_command(&call, command, content);
         Some(model.entry.events)
@@ -108,7 +113,8 @@ impl Model {
     }
 
     fn apply_batch(&mut self, Batch { header, mut frames }: Batch, mut next_id: u64, steps: &mut Vec<Step>) {
-        let (origin, end) = (header.origin, next_id + u64::from(header.commands));
+        let origin = header.origin;
+        let end = next_id + u64::from(header.commands);
         let is_stale = header.formed_at.is_none_or(|time| time < self.stale_before);
         let mut actor = Actor { namespace: header.scope.namespace, subject: None };
         while !frames.is_empty() {
@@ -135,7 +141,8 @@ impl Model {
     }
 
     fn apply_command(&mut self, call: &Applied, command: Command<'_>, content: Bytes) {
-        (self.entry.work.step, self.entry.work.command) = (self.entry.work.step + 1, call.id);
+        self.entry.work.step += 1;
+        self.entry.work.command = call.id;
         self.entry.work.namespace = Some(call.namespace());
         self.entry.origin = Some(call.origin);
         self.open_account(&call.actor);

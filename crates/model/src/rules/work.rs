@@ -202,8 +202,8 @@ impl Model {
     /// Checks the reports of the entry as a whole. Work on data that the model does not have shows as another position.
     pub(super) fn check_progress(&mut self) {
         let own = &self.entry.work;
-        let (has_stopped, is_cleaning) =
-            (!own.reports.stopped.is_empty(), own.reports.stopped.iter().any(|it| it.work == Work::Cleanup));
+        let has_stopped = !own.reports.stopped.is_empty();
+        let is_cleaning = own.reports.stopped.iter().any(|it| it.work == Work::Cleanup);
         let has_progressed = own.has_progressed || is_cleaning || own.reports != *self.last_reports;
         let may_stop =
             self.work_limit.or(self.fanout_limit).is_some() || own.stored + own.commands >= MANY || is_cleaning;

@@ -35,7 +35,13 @@ pub struct Namespace {
 
 impl Namespace {
     pub(crate) fn new(name: Name) -> Self {
-        let (quotas, users, deleted_users, topics, last_values, topic_owners, last_value_owners) = Default::default();
+        let quotas = Default::default();
+        let users = Default::default();
+        let deleted_users = Default::default();
+        let topics = Default::default();
+        let last_values = Default::default();
+        let topic_owners = Default::default();
+        let last_value_owners = Default::default();
         Self {
             name,
             quotas,

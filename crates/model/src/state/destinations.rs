@@ -324,7 +324,9 @@ impl Destination {
 
     /// The ready messages that are neither suspects nor declined.
     pub fn ordinary(&self) -> Vec<Offset> {
-        let (mut keys, mut rounds, mut others) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
+        let mut keys = BTreeSet::new();
+        let mut rounds = BTreeMap::new();
+        let mut others = Vec::new();
         for (offset, stored @ Stored { message, group, .. }) in self.messages.iter() {
             let is_first_of_key = stored.key.as_ref().is_none_or(|key| keys.insert(key));
             if is_first_of_key && stored.is_eligible() && !stored.history.is_suspect && stored.declined_by().is_none() {

@@ -85,7 +85,8 @@ impl Bucket {
 
     /// Takes `units`, or all that it holds.
     pub(crate) fn take(&mut self, limit: RateLimit, now: Time, units: u64) {
-        (self.lacking, self.at) = (self.lacking_at(limit, now) + units.min(self.units(limit, now)), now);
+        self.lacking = self.lacking_at(limit, now) + units.min(self.units(limit, now));
+        self.at = now;
     }
 }
 

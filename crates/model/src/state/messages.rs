@@ -187,7 +187,8 @@ impl Stored {
     }
 
     pub(crate) fn new(message: impl Into<Arc<Message>>) -> Self {
-        let (message, history) = (message.into(), History::default());
+        let message = message.into();
+        let history = History::default();
         Self {
             entered_at: message.visible_at,
             message,

@@ -64,8 +64,9 @@ impl Waiter {
     pub fn progress(&self) -> WaitProgress {
         let Wait { ref depends_on, expects, on_failure, is_barrier, .. } = self.wait;
         let count = |verdict| self.dependencies.iter().filter(|(_, it)| *it == verdict).count() as u32;
-        let (total, sent, acked) =
-            (depends_on.len() as u32 + expects, self.dependencies.len() as u32, count(Verdict::Acked));
+        let total = depends_on.len() as u32 + expects;
+        let sent = self.dependencies.len() as u32;
+        let acked = count(Verdict::Acked);
         WaitProgress { total, sent, acked, failed: sent - acked - count(Verdict::Pending), on_failure, is_barrier }
     }
 

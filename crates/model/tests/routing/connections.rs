@@ -62,7 +62,8 @@ fn consume(log: &mut Log, connection: ConnectionId) -> ConsumerId {
 }
 
 fn get(log: &mut Log, connection: Option<ConnectionId>) -> Result<ConsumerId, ErrorCode> {
-    let (request_id, label) = (log.request_id(), ConsumerLabel::default());
+    let request_id = log.request_id();
+    let label = ConsumerLabel::default();
     attached(
         log,
         &Command::Receive { request_id, queue: "q", max_messages: 1, max_bytes: 0, lease_ms: None, label, connection },
@@ -70,7 +71,8 @@ fn get(log: &mut Log, connection: Option<ConnectionId>) -> Result<ConsumerId, Er
 }
 
 fn settle(log: &mut Log, consumer: ConsumerId, tag: u64, settlement: Settlement) {
-    let (request_id, settlements) = (log.request_id(), vec![(Tag(tag).into(), settlement)]);
+    let request_id = log.request_id();
+    let settlements = vec![(Tag(tag).into(), settlement)];
     log.request(&Command::Settle { request_id, consumer, started: Tag(0), settlements, prefetch: None }).unwrap();
 }
 
@@ -154,7 +156,8 @@ fn get_leaves_nothing_behind() {
 #[test]
 fn exclusive_queue_is_free_once_its_connection_ends_even_before_its_deletion() {
     let mut log = Log::with_budget(1);
-    let (old, new) = (log.connect(), log.connect());
+    let old = log.connect();
+    let new = log.connect();
     let exclusive = QueueDeclaration { exclusive: true, ..QueueDeclaration::default() };
     for queue in ["1", "2", "3", "q"] {
         declare(&mut log, old, queue, &exclusive).unwrap();
@@ -252,8 +255,8 @@ fn restore_marks_every_message_and_counts_no_attempt() {
 #[test]
 fn exclusive_consumer_has_its_queue_alone() {
     let (mut log, connection) = start(&[], 0);
-    let (first, refused) =
-        (consume_with(&mut log, connection, true, 0).unwrap(), Err(RoutingError::ExclusiveUse.into()));
+    let first = consume_with(&mut log, connection, true, 0).unwrap();
+    let refused = Err(RoutingError::ExclusiveUse.into());
     assert_eq!(consume_with(&mut log, connection, false, 0), refused);
     assert_eq!(get(&mut log, None), refused);
     log.change(Some(connection), CancelConsumer(first)).unwrap();

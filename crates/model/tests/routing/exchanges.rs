@@ -49,15 +49,16 @@ fn publish_run(log: &mut Log, producer: ConnectionId, keys: &[&str]) -> Vec<Sent
     let content = |(index, key): (usize, &&str)| {
         encode_content(&vec![(headers::ROUTING_KEY.to_owned(), key.to_string())], index.to_string().as_bytes())
     };
-    let (contents, confirmed) =
-        (Vec::from_iter(keys.iter().enumerate().map(content)), log.model.producers[&producer].last);
+    let contents = Vec::from_iter(keys.iter().enumerate().map(content));
+    let confirmed = log.model.producers[&producer].last;
     let groups = vec![SendGroup {
         to: Target::Exchange("amq.direct"),
         count: keys.len() as u32,
         options: None,
         keys: Vec::new(),
     }];
-    let (sequence, sizes) = (Sequence(confirmed.0 + 1), contents.iter().map(|it| it.len() as u32).collect());
+    let sequence = Sequence(confirmed.0 + 1);
+    let sizes = contents.iter().map(|it| it.len() as u32).collect();
     let events = log.apply(&Command::SendBatch { producer, sequence, confirmed, groups, sizes }, &contents.concat());
     events.into_iter().filter_map(|it| if let Event::Sent { result, .. } = it { Some(result) } else { None }).collect()
 }
@@ -143,7 +144,8 @@ fn unroutable_messages_are_counted_and_rejected_if_mandatory() {
     for exchange in ["own", "amq.direct"] {
         log.bind(exchange, "a", "known");
         log.restart();
-        let (to, options) = (Target::Exchange(exchange), SendOptions { mandatory: true, ..SendOptions::default() });
+        let to = Target::Exchange(exchange);
+        let options = SendOptions { mandatory: true, ..SendOptions::default() };
         assert_eq!(log.send(connection, to.clone(), options, &[(headers::COPY_KEY, "known")], ""), reached(1));
         assert_eq!(log.send(connection, to, options, &[], ""), Ok(SendOutcome::Rejected(SendRejection::NoSubscribers)));
         assert_eq!(log.publish(connection, exchange, "unknown", ""), reached(0));
@@ -155,7 +157,8 @@ fn unroutable_messages_are_counted_and_rejected_if_mandatory() {
 /// oslo.messaging 18.4.0 looks for `durable` in the error of a declaration (its source).
 #[test]
 fn declarations_are_strict_and_the_prefix_is_reserved() {
-    let (mut log, topic) = (Log::new(), ExchangeDeclaration::new(Topic));
+    let mut log = Log::new();
+    let topic = ExchangeDeclaration::new(Topic);
     for (exchange, existed) in [("own", false), ("own", true), ("amq.topic", true)] {
         assert_eq!(declare(&mut log, exchange, topic.clone()), Ok(RoutingOutcome::Done { existed }));
     }
@@ -210,7 +213,8 @@ fn new_objects_do_not_inherit_bindings_that_await_removal() {
 
 #[test]
 fn bindings_act_with_the_permissions_of_their_owner() {
-    let ((mut log, connection), user) = (with_queues(Log::new()), name("alice"));
+    let (mut log, connection) = with_queues(Log::new());
+    let user = name("alice");
     log.operate(Operation::Access(AccessChange::CreateUser { user: user.clone(), roles: vec![name("app")] })).unwrap();
     log.actor.subject = Some(log.model.stored_user(NamespaceId::DEFAULT, &user));
     log.declare_exchange("own", Fanout);
@@ -274,8 +278,8 @@ fn quota_blocks_a_connection_and_keeps_its_order() {
         .unwrap();
     log.bind("amq.direct", "a", "");
     log.bind("amq.direct", "b", "");
-    let (blocked, gap) =
-        (Err(SendFailure::Blocked(SendRejection::QueueFull)), Err(SendFailure::Gap { expected: Sequence(2) }));
+    let blocked = Err(SendFailure::Blocked(SendRejection::QueueFull));
+    let gap = Err(SendFailure::Gap { expected: Sequence(2) });
     assert_eq!(publish_run(&mut log, connection, &[""; 3]), [reached(2), blocked.clone(), gap]);
     assert_eq!(log.send(connection, Target::Queue("b"), SendOptions::default(), &[], ""), blocked);
     log.operate(Operation::Purge(Address::Queue(name("b")))).unwrap();
@@ -304,7 +308,8 @@ fn message_larger_than_a_quota_is_rejected_and_blocks_nothing() {
         .unwrap();
     log.bind("amq.direct", "a", "");
     log.bind("amq.direct", "b", "");
-    let (large, rejected) = ("x".repeat(4096), Ok(SendOutcome::Rejected(SendRejection::LargerThanQueue)));
+    let large = "x".repeat(4096);
+    let rejected = Ok(SendOutcome::Rejected(SendRejection::LargerThanQueue));
     assert_eq!(log.publish(connection, "amq.direct", "", &large), rejected);
     assert_eq!(log.send(connection, Target::Queue("b"), SendOptions::default(), &[], &large), rejected);
     assert_eq!(log.publish(connection, "amq.direct", "", "small"), reached(2));

@@ -56,7 +56,8 @@ pub struct Log {
 impl Log {
     /// A cluster of the server `a`.
     pub fn new() -> Self {
-        let (store, origin) = (Arc::new(MemoryStore::default()), Origin { replica_id: 1, boot: 1 });
+        let store = Arc::new(MemoryStore::default());
+        let origin = Origin { replica_id: 1, boot: 1 };
         let state = StateMachine::load(store.clone()).unwrap();
         let mut log = Self { state, model: Model::new(IdBase(0)), actor: Actor::default(), origin, store };
         let members = [(1, name("a"), "a:1".to_owned())];
@@ -75,7 +76,8 @@ impl Log {
     }
 
     fn append(&mut self, after_ms: u64, follows_outage: bool, batches: &[Batch]) -> Vec<Event> {
-        let (index, mut effects) = (self.model.applied + 1, Vec::new());
+        let index = self.model.applied + 1;
+        let mut effects = Vec::new();
         let entry = encode_entry_with(self.model.now.plus_ms(after_ms), follows_outage, batches);
         self.state.apply_entry(index, &entry, &mut |effect| effects.push(format!("{effect:?}"))).unwrap();
         let steps = follow(&mut self.model, index, &entry, &effects).unwrap_or_else(|mismatch| panic!("{mismatch}"));
@@ -84,11 +86,14 @@ impl Log {
 
     /// Applies one command as an entry.
     pub fn apply(&mut self, command: &Command<'_>, content: &[u8]) -> Vec<Event> {
-        let (origin, mut frames) = (self.origin, BytesMut::new());
+        let origin = self.origin;
+        let mut frames = BytesMut::new();
         Command::ActAs(self.actor.clone()).put(&mut frames, &[]);
         command.put(&mut frames, content);
-        let (sequence, formed_at) = (self.state.last_sequence(origin) + 1, Some(self.model.now.elapsed));
-        let (bytes, commands) = (frames.len() as u32, command.id_count());
+        let sequence = self.state.last_sequence(origin) + 1;
+        let formed_at = Some(self.model.now.elapsed);
+        let bytes = frames.len() as u32;
+        let commands = command.id_count();
         let header = BatchHeader { scope: Scope::DEFAULT, origin, sequence, bytes, commands, formed_at };
         self.append(0, false, &[Batch { header, frames: frames.freeze() }])
     }
@@ -111,7 +116,8 @@ impl Log {
 
     /// Verifies a checkpoint, and starts from it.
     pub fn restart(&mut self) {
-        let (before, limits) = ((self.state.digest(), self.state.next_due()), self.state.work_limits());
+        let before = (self.state.digest(), self.state.next_due());
+        let limits = self.state.work_limits();
         self.store.apply(&self.state.take_changes().unwrap());
         StateMachine::verify(self.store.records().into_iter()).unwrap();
         self.state = StateMachine::load(self.store.clone()).unwrap();
@@ -202,7 +208,8 @@ impl Log {
 
     /// Asks both, as an administrator.
     pub fn query(&self, query: RoutingQuery) -> RoutingAnswer {
-        let (grants, query) = (Grants::unrestricted(self.actor.namespace), Query::Routing(Box::new(query)));
+        let grants = Grants::unrestricted(self.actor.namespace);
+        let query = Query::Routing(Box::new(query));
         let (answer, _) = self.state.answer(&grants, &query, Time(0), usize::MAX).unwrap();
         assert_eq!(answer, self.model.answer(grants.actor(), &query).unwrap());
         let Answer::Routing(answer) = answer else { panic!("{answer:?}") };

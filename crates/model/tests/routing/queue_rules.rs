@@ -50,7 +50,8 @@ fn put(log: &mut Log, by: ConnectionId, queue: &str, payload: &str) -> SendOutco
 fn put_run(log: &mut Log, producer: ConnectionId, queue: &str, count: u32) {
     let contents = Vec::from_iter((0..count).map(|number| encode_content(&Vec::new(), number.to_string().as_bytes())));
     let groups = vec![SendGroup { to: Target::Queue(queue), count, options: None, keys: Vec::new() }];
-    let (confirmed, sizes) = (log.model.producers[&producer].last, contents.iter().map(|it| it.len() as u32).collect());
+    let confirmed = log.model.producers[&producer].last;
+    let sizes = contents.iter().map(|it| it.len() as u32).collect();
     let sequence = Sequence(confirmed.0 + 1);
     log.apply(&Command::SendBatch { producer, sequence, confirmed, groups, sizes }, &contents.concat());
 }
@@ -64,7 +65,9 @@ fn take(log: &mut Log, by: ConnectionId, queue: &str, settlement: Settlement) ->
 
 /// Leases the next message as `basic.get` does. Returns the consumer that holds it, and its offset.
 fn get(log: &mut Log, by: ConnectionId, queue: &str) -> (Id, Offset) {
-    let (request_id, label, connection) = (log.request_id(), Default::default(), Some(by));
+    let request_id = log.request_id();
+    let label = Default::default();
+    let connection = Some(by);
     let get = Command::Receive { request_id, queue, max_messages: 1, max_bytes: 1, lease_ms: None, label, connection };
     let leased = log.apply(&get, &[]).into_iter().find_map(|event| match event {
         Event::Leased { consumer, lease, .. } => Some((consumer, lease.offset)),
@@ -148,7 +151,8 @@ fn countdown_passes_through_a_queue_for_each_bit() {
     log.declare_exchange("celery_delayed_delivery", ExchangeKind::Topic);
     log.bind("celery_delayed_delivery", "out", "#.out");
     for bit in 0..28usize {
-        let (own, next) = (level(bit), bit.checked_sub(1).map_or("celery_delayed_delivery".into(), level));
+        let own = level(bit);
+        let next = bit.checked_sub(1).map_or("celery_delayed_delivery".into(), level);
         let rules = [ttl(1000 << bit), ("x-overflow", text("reject-publish")), ("x-dead-letter-exchange", text(&next))];
         log.declare_exchange(&own, ExchangeKind::Topic);
         log.declare_queue(&own, &rules);
@@ -191,7 +195,8 @@ fn loop_continues_only_while_a_consumer_rejects() {
 
 #[test]
 fn cycle_that_is_longer_than_the_history_ends() {
-    let ((mut log, by), length) = (start(Log::new()), DEATHS_MAX + 2);
+    let (mut log, by) = start(Log::new());
+    let length = DEATHS_MAX + 2;
     for number in 0..length {
         chain(&mut log, &number.to_string(), &((number + 1) % length).to_string(), &[ttl(1)]);
     }

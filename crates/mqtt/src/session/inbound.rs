@@ -221,7 +221,8 @@ impl Inbound {
     /// Gives up the messages without an outcome. The client has no ack for them.
     pub fn abandon(&mut self) {
         self.publisher.abandon();
-        (self.relayable, self.offered) = (0, 0);
+        self.relayable = 0;
+        self.offered = 0;
     }
 
     /// Frees the memory of a past burst.

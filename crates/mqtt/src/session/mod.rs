@@ -160,7 +160,8 @@ impl MqttSession {
         };
         // Subscribing again checks the permissions, restores a group's queue that was deleted, and starts a consumer.
         for (source, subscription) in state.subscriptions.iter().filter(|(it, _)| !matches!(it, Source::Topics(_))) {
-            let (source, subscription) = (source.clone(), *subscription);
+            let source = source.clone();
+            let subscription = *subscription;
             session.change(SessionChange::Subscribe { source, subscription, replay: Replay::Never }, None);
         }
         session
@@ -404,7 +405,8 @@ impl MqttSession {
         let mut commands = self.take_settlements();
         commands.extend(self.outbound.take_acks().iter().map(frame::encode));
         while self.released.len() + self.outbound.delivered.len() + self.outbound.completed.len() > 0 {
-            let (delivered, completed) = (front(&mut self.outbound.delivered), front(&mut self.outbound.completed));
+            let delivered = front(&mut self.outbound.delivered);
+            let completed = front(&mut self.outbound.completed);
             let progress = SessionChange::Progress { released: front(&mut self.released), delivered, completed };
             commands.push(self.encode_change(progress, None));
         }
@@ -464,7 +466,8 @@ impl MqttSession {
         }
         self.outbound.consumers.keys().copied().collect::<Vec<_>>().into_iter().for_each(|it| self.close_consumer(it));
         let publishes_will = self.ending != Some(Ending::Disconnected { publishes_will: false });
-        let (expiry_ms, delivered) = (self.expiry_ms, self.outbound.last_sent);
+        let expiry_ms = self.expiry_ms;
+        let delivered = self.outbound.last_sent;
         let failed_at = match self.ending {
             Some(Ending::Failed(Failure { code: Code::ServerBusy | Code::ServerShuttingDown, .. })) => {
                 failed_at.or(Some(now))

@@ -547,7 +547,8 @@ impl Outbound {
                 _ => ranges.push((offset, offset)),
             }
         }
-        let (registration, epoch) = (self.registration, self.epoch);
+        let registration = self.registration;
+        let epoch = self.epoch;
         let ack = |ranges: &[_]| Command::Ack {
             registration,
             epoch,

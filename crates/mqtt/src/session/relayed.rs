@@ -55,7 +55,8 @@ impl RelayedQueue {
         }
         if self.packets == total {
             self.runs.pop_front();
-            (self.finished, self.packets) = (self.finished + 1, 0);
+            self.finished += 1;
+            self.packets = 0;
         }
         true
     }
@@ -74,7 +75,8 @@ fn publish_of(topic: &Name, content: &Bytes) -> Option<v5::Publish> {
 
 /// Encodes the message at `index` for the subscription `identifier`, unless it has expired or is too large for the client.
 fn put(relayed: &Relayed, index: usize, identifier: u32, output: &mut Encoder, now: Instant) {
-    let (run, protocol) = (&relayed.run, output.protocol);
+    let run = &relayed.run;
+    let protocol = output.protocol;
     let (ttl_ms, content) = &run.messages[index];
     if *ttl_ms == 0 && identifier == 0 && !output.uses_aliases() {
         let packets = relayed.packets[usize::from(protocol == Protocol::V500)].get_or_init(|| {

@@ -40,7 +40,8 @@ impl Replays {
     pub fn on_step(&mut self, filter: Name, from: &Name, next: Option<Name>) {
         self.in_flight -= 1;
         if next.as_ref() != Some(from) {
-            (self.rounds, self.retry_at) = (0, None);
+            self.rounds = 0;
+            self.retry_at = None;
         }
         // Another SUBSCRIBE may have restarted the replay meanwhile.
         let first = next.into_iter().chain(self.waiting.remove(&filter)).min();
@@ -66,7 +67,8 @@ impl Replays {
         }
         let count = if is_stalled { 1 } else { STEPS_MAX };
         let steps = Vec::from_iter(std::iter::from_fn(|| self.waiting.pop_first()).take(count));
-        (self.in_flight, self.rounds) = (steps.len(), self.rounds.saturating_add(1));
+        self.in_flight = steps.len();
+        self.rounds = self.rounds.saturating_add(1);
         steps
     }
 }
@@ -78,7 +80,8 @@ mod tests {
     #[test]
     fn stalled_replay_waits_for_the_client_and_keeps_the_earliest_position() {
         let [filter, first, second] = [">", "a", "b"].map(|name| Name::filter(name).unwrap());
-        let (step, now) = (|from: &Name| vec![(filter.clone(), from.clone())], restante_runtime::now());
+        let step = |from: &Name| vec![(filter.clone(), from.clone())];
+        let now = restante_runtime::now();
         let mut replays = Replays::new(&step(&first));
         assert_eq!(replays.take_steps(true, now), step(&first));
         replays.on_step(filter.clone(), &first, Some(second.clone()));

@@ -87,7 +87,8 @@ impl MqttSession {
         if id == Some(0) || packet.topics.iter().any(|(filter, options)| filter.is_shared() && options.no_local) {
             return Err(Failure::violation("a subscription identifier is 0, or a shared subscription has No Local"));
         }
-        let (key, mut missing) = (self.request_id(), 0);
+        let key = self.request_id();
+        let mut missing = 0;
         let mut suback = v5::Suback::new(packet.pid, packet.topics.iter().map(|(_, it)| granted(it.max_qos)).collect());
         for (index, (filter, wanted)) in packet.topics.iter().enumerate() {
             let v5::SubscriptionOptions { max_qos: qos, no_local, retain_as_published, retain_handling } = *wanted;
@@ -98,8 +99,8 @@ impl MqttSession {
                     let qos = if is_at_risk { qos.min(QoS::Level1) } else { qos };
                     suback.topics[index] = granted(qos);
                     // A bridge would forward its own messages back, and lose track of retained ones.
-                    let (no_local, retain_as_published) =
-                        (no_local || (self.is_bridge && !filter.is_shared()), retain_as_published || self.is_bridge);
+                    let no_local = no_local || (self.is_bridge && !filter.is_shared());
+                    let retain_as_published = retain_as_published || self.is_bridge;
                     let options = Options { qos, no_local, retain_as_published, id: id.unwrap_or(0) };
                     let replay = match retain_handling {
                         RetainHandling::SendAtSubscribe => Replay::Always,
@@ -139,7 +140,8 @@ impl MqttSession {
 
     pub(super) fn on_unsubscribe(&mut self, pid: Pid, filters: &[TopicFilter]) -> Result<(), Failure> {
         check_count(filters.len())?;
-        let (key, mut missing) = (self.request_id(), 0);
+        let key = self.request_id();
+        let mut missing = 0;
         for (index, filter) in filters.iter().enumerate() {
             if let Ok(Some(source)) = source_of(filter) {
                 self.stop_consuming(&source);

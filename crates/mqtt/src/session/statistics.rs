@@ -79,7 +79,8 @@ impl MqttSession {
             for value in values.iter().filter(|value| !statistics.previous.contains(value)) {
                 self.put_statistic(value, &self.subscriptions.match_published(value.0, false, false), false);
             }
-            (statistics.previous, statistics.due) = (values, now + INTERVAL);
+            statistics.previous = values;
+            statistics.due = now + INTERVAL;
         }
         self.statistics = self.subscriptions.has_prefix(PREFIX).then_some(statistics);
     }

@@ -179,7 +179,9 @@ impl Subscriptions {
     ///
     /// Home Assistant and Node-RED dispatch by identifier, and Node-RED and libmosquitto do not accept two in a PUBLISH.
     pub fn match_published(&self, topic: &str, is_own: bool, is_stored: bool) -> Match {
-        let (mut first, mut others, mut is_excluded) = (None::<Options>, Vec::<Options>::new(), false);
+        let mut first = None::<Options>;
+        let mut others = Vec::<Options>::new();
+        let mut is_excluded = false;
         let mut visit = |filter: &str, &(options, includes_parent): &Settings| {
             if !matches_subscription(topic, filter, includes_parent) {
                 return;

@@ -148,7 +148,8 @@ fn packet_id_is_not_reused_until_its_completion_is_recorded() {
 
 #[test]
 fn failed_send_is_resent_under_its_sequence_and_a_duplicate_is_not() {
-    let (mut session, id) = (session(), Pid::default());
+    let mut session = session();
+    let id = Pid::default();
     let publish = v5::Publish::new(QosPid::Level2(id), "t".try_into().unwrap(), Bytes::new());
     session.receive(publish.clone());
     let first = session.take_commands();
@@ -188,8 +189,10 @@ fn join_group(session: &mut MqttSession) -> RequestId {
 
 #[test]
 fn unsubscribe_that_deletes_the_queue_of_a_starting_consumer_keeps_the_connection() {
-    let (mut session, attached) = (session(), Attached::queue(Id(9), 0, 1000));
-    let (request_id, link) = (join_group(&mut session), attached.link);
+    let mut session = session();
+    let attached = Attached::queue(Id(9), 0, 1000);
+    let request_id = join_group(&mut session);
+    let link = attached.link;
     session.receive(v5::Unsubscribe::new(Pid::default(), vec![GROUP.try_into().unwrap()]));
     session.reply(Reply::Attached { request_id, attached });
     session.reply(Reply::ConsumerDetached(link));
@@ -198,8 +201,10 @@ fn unsubscribe_that_deletes_the_queue_of_a_starting_consumer_keeps_the_connectio
 
 #[test]
 fn session_that_loses_its_server_is_not_told_that_its_queue_was_deleted() {
-    let (mut session, attached) = (session(), Attached::queue(Id(9), 0, 1000));
-    let (request_id, link) = (join_group(&mut session), attached.link);
+    let mut session = session();
+    let attached = Attached::queue(Id(9), 0, 1000);
+    let request_id = join_group(&mut session);
+    let link = attached.link;
     session.reply(Reply::Attached { request_id, attached });
     session.reply(Reply::ConsumerDetached(link));
     session.reply(Reply::ConsumerDetached(ConsumerLink { consumer: Id(1), epoch: Epoch(1), connection: 0 }));

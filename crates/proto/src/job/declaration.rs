@@ -47,7 +47,8 @@ impl Announcement {
     /// # Errors
     /// [`ErrorCode::InvalidSetting`] with what is wrong.
     pub fn check(&self) -> Result<(), ErrorCode> {
-        let (count, max) = (self.queues.len(), limits::RELEASE_QUEUES_MAX);
+        let count = self.queues.len();
+        let max = limits::RELEASE_QUEUES_MAX;
         if !(1..=max).contains(&count) {
             return Err(ErrorCode::InvalidSetting(format!("a release names 1 to {max} queues, not {count}")));
         }

@@ -132,7 +132,10 @@ pub struct Wait {
 
 impl Default for Wait {
     fn default() -> Self {
-        let (depends_on, expects, on_failure, is_barrier) = Default::default();
+        let depends_on = Default::default();
+        let expects = Default::default();
+        let on_failure = Default::default();
+        let is_barrier = Default::default();
         Self { depends_on, expects, timeout_ms: limits::EXPECT_TIMEOUT_MS_DEFAULT, on_failure, is_barrier }
     }
 }

@@ -200,7 +200,14 @@ pub struct JobDetails {
 impl JobDetails {
     /// A job of which nothing more is known.
     pub fn new(info: JobInfo) -> Self {
-        let (task, arguments, payload_bytes, sent_at, history, wait, dependents, replaced_by) = Default::default();
+        let task = Default::default();
+        let arguments = Default::default();
+        let payload_bytes = Default::default();
+        let sent_at = Default::default();
+        let history = Default::default();
+        let wait = Default::default();
+        let dependents = Default::default();
+        let replaced_by = Default::default();
         Self { info, task, arguments, payload_bytes, sent_at, history, wait, dependents, replaced_by }
     }
 

@@ -22,8 +22,8 @@ impl Durations {
     /// Adds `count` durations of `millis` milliseconds.
     pub fn add(&mut self, millis: u64, count: u64) {
         let bucket = &mut self.buckets[DURATION_BOUNDS_MS.partition_point(|bound| *bound < millis)];
-        (*bucket, self.sum_ms) =
-            (bucket.saturating_add(count), self.sum_ms.saturating_add(millis.saturating_mul(count)));
+        *bucket = bucket.saturating_add(count);
+        self.sum_ms = self.sum_ms.saturating_add(millis.saturating_mul(count));
     }
 
     /// Number of durations.

@@ -15,7 +15,8 @@ pub const QUEUE_PREFIX: &str = "$queue/";
 /// [`BadName`] if it is invalid.
 pub fn parse_name(escaped: &str) -> Result<Name, BadName> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let (mut decoded, mut rest) = (Vec::with_capacity(escaped.len()), escaped.as_bytes());
+    let mut decoded = Vec::with_capacity(escaped.len());
+    let mut rest = escaped.as_bytes();
     while let Some(byte) = rest.split_off_first() {
         if let (b'%', [high, low, after @ ..]) = (*byte, rest)
             && let Some((high, low)) = digit(high).zip(digit(low))

@@ -285,7 +285,8 @@ const SESSION_FLAG: u8 = 128;
 
 impl Serialize for SendOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (is_delayed, is_scheduled) = (self.delay_ms > 0, self.deliver_at.is_some());
+        let is_delayed = self.delay_ms > 0;
+        let is_scheduled = self.deliver_at.is_some();
         let flags = (u8::from(self.receipt) * RECEIPT_FLAG)
             | (u8::from(is_delayed) * DELAY_FLAG)
             | (u8::from(is_scheduled) * SCHEDULED_FLAG)
@@ -365,7 +366,8 @@ impl<'de> Deserialize<'de> for SendOptions {
                 {
                     return Err(crate::release::invalid("invalid send option flags"));
                 }
-                let (receipt, mandatory) = (flags & RECEIPT_FLAG > 0, flags & MANDATORY_FLAG > 0);
+                let receipt = flags & RECEIPT_FLAG > 0;
+                let mandatory = flags & MANDATORY_FLAG > 0;
                 Ok(SendOptions {
                     receipt,
                     ttl_ms,
@@ -463,7 +465,8 @@ impl Unreached {
 
 impl std::fmt::Display for Unreached {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (unknown, full) = (self.unknown.count_ones(), self.full.count_ones());
+        let unknown = self.unknown.count_ones();
+        let full = self.full.count_ones();
         let is = if unknown == 1 { "is" } else { "are" };
         let has = if full == 1 { "has" } else { "have" };
         match (unknown, full) {

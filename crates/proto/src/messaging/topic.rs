@@ -171,7 +171,8 @@ pub fn excess_bytes(topic: &str) -> u64 {
 
 /// Whether `topic` matches `filter`, both in the native spelling. Takes time linear in their lengths.
 pub fn matches_filter(topic: &str, filter: &str) -> bool {
-    let (mut levels, mut wanted) = (topic.split('.'), filter.split('.'));
+    let mut levels = topic.split('.');
+    let mut wanted = filter.split('.');
     loop {
         match (levels.next(), wanted.next()) {
             (Some(_), Some(">")) | (None, None) => return true,
@@ -231,7 +232,9 @@ impl<'a, K: Borrow<str> + Ord, V> Search<'a, '_, K, V> {
             };
             rest = more;
         }
-        let ((level, more), length, mut prefixes_visited) = (split_level(rest), self.prefix.len(), 1);
+        let (level, more) = split_level(rest);
+        let length = self.prefix.len();
+        let mut prefixes_visited = 1;
         self.visit_with(">", ends);
         for level in [level, "*"] {
             self.prefix.push_str(level);
@@ -290,7 +293,8 @@ impl<'a, K: Borrow<str> + Ord, V> Search<'a, '_, K, V> {
 
 /// Whether every topic that matches `filter` also matches `cover`. Both are in the native spelling.
 pub fn covers_filter(cover: &str, filter: &str) -> bool {
-    let (mut levels, mut covering) = (filter.split('.'), cover.split('.'));
+    let mut levels = filter.split('.');
+    let mut covering = cover.split('.');
     loop {
         match (levels.next(), covering.next()) {
             (Some(_), Some(">")) | (None, None) => return true,
@@ -302,7 +306,8 @@ pub fn covers_filter(cover: &str, filter: &str) -> bool {
 
 /// Whether some topic matches both filters, which are in the native spelling.
 pub fn filters_overlap(one: &str, other: &str) -> bool {
-    let (mut levels, mut others) = (one.split('.'), other.split('.'));
+    let mut levels = one.split('.');
+    let mut others = other.split('.');
     loop {
         match (levels.next(), others.next()) {
             (Some(">"), Some(_)) | (Some(_), Some(">")) | (None, None) => return true,
@@ -445,7 +450,8 @@ mod tests {
             };
             let topic: Vec<_> = others.into_iter().enumerate().map(level).take(filter.len()).collect();
             let expected = filter.iter().zip(&topic).all(|(want, has)| want == has || !matches!(want, Level::Text(_)));
-            let (topic, filter) = (Levels(topic).spell(Native), Levels(filter).spell(Native));
+            let topic = Levels(topic).spell(Native);
+            let filter = Levels(filter).spell(Native);
             prop_assert_eq!(matches_filter(&topic, &filter), expected);
         }
     }

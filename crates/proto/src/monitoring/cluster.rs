@@ -407,7 +407,13 @@ pub struct Report {
 impl Report {
     /// The report of a server that has just started, without totals, problems, peers or events.
     pub fn new(status: Status, version: &str, state: ServerState) -> Self {
-        let (uptime_ms, totals, object_store, problems, peers, events, verified_index) = Default::default();
+        let uptime_ms = Default::default();
+        let totals = Default::default();
+        let object_store = Default::default();
+        let problems = Default::default();
+        let peers = Default::default();
+        let events = Default::default();
+        let verified_index = Default::default();
         let version = version.to_owned();
         Self { status, version, uptime_ms, state, totals, object_store, problems, peers, events, verified_index }
     }

@@ -63,7 +63,8 @@ pub fn with_layout<T>(layout: Release, work: impl FnOnce() -> T) -> (T, Release)
 /// The encoding must start with a varint, as that of an enum, an integer, an option or a sequence does.
 #[inline]
 pub(crate) fn put_for(reader: Release, buffer: &mut BytesMut, encode: impl Fn(&mut BytesMut)) {
-    let (start, mut layout) = (buffer.len(), Release::V0_2);
+    let start = buffer.len();
+    let mut layout = Release::V0_2;
     loop {
         let needed = with_layout(layout, || encode(buffer)).1.min(reader);
         if needed <= layout {

@@ -97,9 +97,14 @@ fn request_of_a_newer_client_is_told_from_a_malformed_one() {
     let error_code =
         ErrorCode::Version { supported: CLIENT_VERSIONS, requested: VersionRange { min: next, max: next } };
     let rejected = Some(Reply::Rejected { request_id: Some(7), error_code: error_code.clone() });
-    let (registration, epoch, up_to) = (Id(1), crate::Epoch(2), crate::Offset(3));
+    let registration = Id(1);
+    let epoch = crate::Epoch(2);
+    let up_to = crate::Offset(3);
     let ack = Command::Ack { registration, epoch, up_to, ranges: Vec::new(), request_id: Some(7), name: None };
-    let (operate, update_queue, query, send_with_options) = (14u8, 1u8, 9u8, 9u8);
+    let operate = 14u8;
+    let update_queue = 1u8;
+    let query = 9u8;
+    let send_with_options = 9u8;
     for (kind, payload, what) in [
         (command::KIND, &[operate, 7, 120][..], "an operation"),
         (command::KIND, &[operate, 7, update_queue, 1, b'q', 1, 120], "a setting"),

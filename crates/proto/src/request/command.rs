@@ -424,10 +424,12 @@ pub const TASK: &str = "task";
 #[inline]
 pub fn task_and_payload(content: &[u8]) -> (Option<&str>, &[u8]) {
     let split = || {
-        let ((count, mut rest), mut task) = (frame::take::<u32>(content).ok()?, None);
+        let (count, mut rest) = frame::take::<u32>(content).ok()?;
+        let mut task = None;
         for _ in 0..count {
             let ((name, value), after) = frame::take::<(&[u8], &[u8])>(rest).ok()?;
-            (task, rest) = (task.or((name == TASK.as_bytes()).then_some(value)), after);
+            task = task.or((name == TASK.as_bytes()).then_some(value));
+            rest = after;
         }
         Some((task.and_then(|task| str::from_utf8(task).ok()).filter(|task| crate::Name::check(task).is_ok()), rest))
     };

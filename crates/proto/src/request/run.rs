@@ -169,8 +169,8 @@ impl<'a> Command<'a> {
                 let messages =
                     groups.iter().flat_map(|group| (0..group.count as usize).map(move |index| (group, index)));
                 let sends = messages.zip(sizes).zip(0..).map_while(|(((group, index), size), position)| {
-                    let (sequence, content) =
-                        (Sequence(sequence.0.saturating_add(position)), contents.split_off(..*size as usize)?);
+                    let sequence = Sequence(sequence.0.saturating_add(position));
+                    let content = contents.split_off(..*size as usize)?;
                     Some(SingleSend { sequence, to: group.to.clone(), options: group.options_of(index), content })
                 });
                 sends.collect()
@@ -221,7 +221,8 @@ mod tests {
     #[test]
     fn too_many_groups_do_not_decode() {
         let decodes = |count| {
-            let (groups, sizes) = (vec![SendGroup::plain(Target::Client("a"), 1); count], Vec::new());
+            let groups = vec![SendGroup::plain(Target::Client("a"), 1); count];
+            let sizes = Vec::new();
             let run =
                 Command::SendBatch { producer: Id(1), sequence: Sequence(1), confirmed: Sequence(0), groups, sizes };
             frame::take::<Command<'_>>(&frame::encode(&run)).is_ok()

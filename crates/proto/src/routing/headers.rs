@@ -108,7 +108,8 @@ impl<'a> Envelope<'a> {
     /// Reads the headers. Any protocol can set them, so names and keys are cut to the 255 bytes that AMQP can carry.
     pub fn of(content: &'a [u8]) -> Self {
         let short = |text: &'a str| &text[..text.floor_char_boundary(crate::limits::ROUTING_KEY_BYTES_MAX)];
-        let (mut envelope, mut priority) = (Self::default(), None);
+        let mut envelope = Self::default();
+        let mut priority = None;
         for (name, text) in pairs(content) {
             match name {
                 EXCHANGE => envelope.exchange = envelope.exchange.or(Some(short(text))),

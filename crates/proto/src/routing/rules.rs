@@ -78,7 +78,8 @@ fn validate_name(kind: NameKind, name: &str) -> Result<(), ErrorCode> {
 }
 
 fn validate_arguments(given: &Arguments) -> Result<(), ErrorCode> {
-    let (count, bytes) = (limits::ARGUMENTS_MAX, limits::ARGUMENT_TABLE_BYTES_MAX);
+    let count = limits::ARGUMENTS_MAX;
+    let bytes = limits::ARGUMENT_TABLE_BYTES_MAX;
     if given.len() > count || arguments::bytes(given) > bytes {
         return Err(invalid("table", &format!("it may have at most {count} entries and {bytes} bytes")).into());
     }

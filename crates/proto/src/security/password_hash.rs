@@ -74,12 +74,15 @@ impl PasswordHash {
             ["", "argon2id", "v=19", cost, salt, digest] => {
                 let (memory, rest) = cost.strip_prefix("m=")?.split_once(",t=")?;
                 let (passes, lanes) = rest.split_once(",p=")?;
-                let (memory_kib, passes, lanes) = (memory.parse().ok()?, passes.parse().ok()?, lanes.parse().ok()?);
+                let memory_kib = memory.parse().ok()?;
+                let passes = passes.parse().ok()?;
+                let lanes = lanes.parse().ok()?;
                 (Scheme::Argon2id { memory_kib, passes, lanes }, salt, digest)
             }
             _ => return None,
         };
-        let (salt, digest) = (decode_base64(salt)?, decode_base64(digest)?);
+        let salt = decode_base64(salt)?;
+        let digest = decode_base64(digest)?;
         let is_valid = match scheme {
             Scheme::Sha512 | Scheme::Pbkdf2(_) => digest.len() == 64,
             Scheme::RabbitMq => matches!(digest.len(), 32 | 64),
@@ -112,7 +115,9 @@ impl PasswordHash {
 
 /// Decodes Base64 with or without padding. A library for it would be a dependency of every client.
 fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    let (mut bytes, mut pending, mut bits) = (Vec::with_capacity(text.len()), 0u32, 0u32);
+    let mut bytes = Vec::with_capacity(text.len());
+    let mut pending = 0u32;
+    let mut bits = 0u32;
     for digit in text.trim_end_matches('=').bytes() {
         let value = match digit {
             b'A'..=b'Z' => digit - b'A',
@@ -122,7 +127,8 @@ fn decode_base64(text: &str) -> Option<Vec<u8>> {
             b'/' => 63,
             _ => return None,
         };
-        (pending, bits) = ((pending << 6) | u32::from(value), bits + 6);
+        pending = (pending << 6) | u32::from(value);
+        bits += 6;
         if bits >= 8 {
             bits -= 8;
             bytes.push((pending >> bits) as u8);

@@ -273,7 +273,8 @@ fn parse_rule(text: &str) -> Result<Rule, &'static str> {
     let (stem, wildcard) = if kind == Kind::Topic { (pattern, Wildcard::None) } else { Wildcard::split(pattern) };
     let is_delimited =
         |separator: char| pattern.split(separator).all(|part| matches!(part, USER | CLIENT_ID) || !part.contains("${"));
-    let (users, client_ids) = (pattern.matches(USER).count(), pattern.matches(CLIENT_ID).count());
+    let users = pattern.matches(USER).count();
+    let client_ids = pattern.matches(CLIENT_ID).count();
     Err(match kind {
         _ if !Name::is_valid(pattern) => "a pattern has 1 to 255 bytes and no control characters",
         _ if pattern.matches("${").count() > users + client_ids => "the placeholders are ${user} and ${client_id}",
@@ -378,7 +379,8 @@ impl Grants {
         subject: Arc<Subject>,
         permissions: impl IntoIterator<Item = &'a Permission>,
     ) -> Self {
-        let (is_at_home, is_in_default) = (subject.namespace == namespace, subject.namespace == NamespaceId::DEFAULT);
+        let is_at_home = subject.namespace == namespace;
+        let is_in_default = subject.namespace == NamespaceId::DEFAULT;
         let mut grants = Self::default();
         for permission in permissions {
             match permission {
@@ -779,7 +781,8 @@ mod tests {
 
     #[test]
     fn losing_any_permission_is_a_revocation() {
-        let (narrow, wide) = (grants("a", &["monitor queue:jobs"]), grants("a", &["consume queue:j*"]));
+        let narrow = grants("a", &["monitor queue:jobs"]);
+        let wide = grants("a", &["consume queue:j*"]);
         assert!(wide.includes_all(&narrow) && !narrow.includes_all(&wide));
         assert!(!wide.includes_all(&grants("a", &["admin"])) && !wide.includes_all(&grants("a", &["monitor cluster"])));
     }

@@ -237,7 +237,9 @@ impl Parser {
         if self.buffer.len() < FILE_PREFIX_BYTES {
             return Ok(None);
         }
-        let (format, length, crc) = (self.u32_at(8), self.u32_at(12) as usize, self.u32_at(16));
+        let format = self.u32_at(8);
+        let length = self.u32_at(12) as usize;
+        let crc = self.u32_at(16);
         if length > HEADER_BYTES_MAX {
             return Err(self.damaged("the header is too long"));
         }
@@ -267,7 +269,9 @@ impl Parser {
         if self.buffer.len() < BLOCK_PREFIX_BYTES {
             return Ok(None);
         }
-        let (kind, length, crc) = (self.buffer[0], self.u32_at(1) as usize, self.u32_at(5));
+        let kind = self.buffer[0];
+        let length = self.u32_at(1) as usize;
+        let crc = self.u32_at(5);
         if length > BLOCK_BYTES_MAX || !matches!(kind, KIND_RECORDS | KIND_END) {
             return Err(self.damaged("invalid block kind or length"));
         }

@@ -140,8 +140,8 @@ impl PackedRecords {
         let mut rest = &self.0[..];
         std::iter::from_fn(move || {
             let lengths = u64::from_le_bytes(*rest.split_off(..8)?.first_chunk()?);
-            let (key, value) =
-                (rest.split_off(..lengths as u32 as usize)?, rest.split_off(..(lengths >> 32) as usize)?);
+            let key = rest.split_off(..lengths as u32 as usize)?;
+            let value = rest.split_off(..(lengths >> 32) as usize)?;
             Some((key, Some(value).filter(|value| !value.is_empty())))
         })
     }
@@ -234,7 +234,8 @@ fn parse(chunk: &Bytes) -> Result<ChunkRecords, BadChunk> {
     let after = slice(&mut rest, after)?;
     let mut records = Vec::new();
     while !rest.is_empty() {
-        let (key, value) = (sequence(&mut rest)?, sequence(&mut rest)?);
+        let key = sequence(&mut rest)?;
+        let value = sequence(&mut rest)?;
         records.push((slice(&mut rest, key)?, slice(&mut rest, value)?));
     }
     if records.len() != count {

@@ -133,7 +133,8 @@ mod tests {
     /// Unlike the golden files, these bytes hold for every protocol version.
     #[test]
     fn clients_of_any_version_can_decode_a_version_mismatch() {
-        let (supported, requested) = (VersionRange { min: 7, max: 8 }, VersionRange { min: 3, max: 6 });
+        let supported = VersionRange { min: 7, max: 8 };
+        let requested = VersionRange { min: 3, max: 6 };
         let reply = Reply::Rejected { request_id: None, error_code: ErrorCode::Version { supported, requested } };
         assert_eq!(encode(&reply)[..], [13, 0, 10, 8, 7, 6, 3]);
     }

@@ -158,7 +158,9 @@ mod replies {
     }
 
     fn history(origin: &str, error: &str, count: u32) -> Box<History> {
-        let (origin, error, at) = (Address::Queue(name(origin)), Some(error.to_owned()), Timestamp::MAX);
+        let origin = Address::Queue(name(origin));
+        let error = Some(error.to_owned());
+        let at = Timestamp::MAX;
         let dead_letter = Some(DeadLetter { origin, attempts: count - 2, error: error.clone(), at });
         Box::new(History {
             deliveries: count,
@@ -250,7 +252,9 @@ mod replies {
             supported_feature_level: Some(FeatureLevel(14)),
             details: Some(details),
         };
-        let (code, message, action) = ("code".to_owned(), "what".to_owned(), "how".to_owned());
+        let code = "code".to_owned();
+        let message = "what".to_owned();
+        let action = "how".to_owned();
         let event = ClusterEvent {
             time: Timestamp(15),
             severity: Severity::Info,
@@ -292,7 +296,8 @@ mod replies {
         let mut golden = Golden::open("peer-report.hex");
         let ClusterView { totals, object_store, problems, events, .. } = cluster_view();
         let peers = vec![PeerRecord { name: name("b"), silent_ms: Some(300), declared_level: Some(FeatureLevel(2)) }];
-        let (version, uptime_ms) = ("0.2.0".to_owned(), 1);
+        let version = "0.2.0".to_owned();
+        let uptime_ms = 1;
         let report = Report {
             status: status(),
             version,
@@ -341,7 +346,10 @@ mod replies {
     }
 
     fn examples() -> Vec<(&'static str, Reply, &'static [u8])> {
-        let (request_id, registration, producer, epoch) = (REQUEST_ID, ID, ID, Epoch(2));
+        let request_id = REQUEST_ID;
+        let registration = ID;
+        let producer = ID;
+        let epoch = Epoch(2);
         let bare = Status {
             cluster: None,
             replica_id: None,
@@ -371,7 +379,8 @@ mod replies {
             Delivery { topic: Some(name("orders.new.eu")), ttl_ms: Some(300), ..delivery(1, false, 2) }.into(),
             Delivery { receipt, ..delivery(2, false, 0) }.into(),
         ];
-        let (consumer, tags) = (ID, Tags { first: Tag(2), last: Tag(300) });
+        let consumer = ID;
+        let tags = Tags { first: Tag(2), last: Tag(300) };
         let leased = Delivery { priority: 2, history: Some(history("jobs", "failed", 300)), ..delivery(3, true, 2) };
         let answer =
             Box::new(Answer::Read { next: Bookmark { log: ID, after: Offset(3) }, missed: 1, end: Offset(300) });
@@ -475,7 +484,8 @@ mod replies {
 
     #[test]
     fn largest_delivery_fits_its_limit() {
-        let (id, longest) = (restante_proto::Id(u64::MAX), name(&"x".repeat(limits::NAME_BYTES_MAX)));
+        let id = restante_proto::Id(u64::MAX);
+        let longest = name(&"x".repeat(limits::NAME_BYTES_MAX));
         let outcome = DeliveryOutcome {
             acked: u32::MAX,
             ended: u32::MAX,

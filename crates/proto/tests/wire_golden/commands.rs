@@ -63,7 +63,9 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         (Tag(3).into(), Settlement::Nack(Nack::Release)),
         (Tag(4).into(), Settlement::Extend { lease_ms: Some(300) }),
     ];
-    let (request_id, queue, lease_ms) = (REQUEST_ID, "jobs", Some(5000));
+    let request_id = REQUEST_ID;
+    let queue = "jobs";
+    let lease_ms = Some(5000);
     let will = Some(Will { topic: name("status"), last_value: Some(LastValue::Clear), ttl_ms: 300, delay_ms: 7 });
     let open_session = Attach::new(
         request_id,

@@ -22,7 +22,8 @@ pub fn job() -> JobRef {
 }
 
 pub fn change() -> Box<JobChange> {
-    let (jobs, states) = (vec![ID], vec![JobState::DeadLettered]);
+    let jobs = vec![ID];
+    let states = vec![JobState::DeadLettered];
     Box::new(JobChange { queue: name("jobs"), action: JobAction::Delete, jobs, states, as_of: Some(300) })
 }
 
@@ -40,7 +41,9 @@ pub fn search() -> Box<JobSearch> {
 
 /// Neighbouring fields have different values, so that their order is pinned.
 pub fn answers() -> Vec<Answer> {
-    let (task, error, state) = (|| Some(name("resize")), || Some("timeout".to_owned()), JobState::Retrying);
+    let task = || Some(name("resize"));
+    let error = || Some("timeout".to_owned());
+    let state = JobState::Retrying;
     let wait =
         Some(WaitProgress { total: 7, sent: 6, acked: 5, failed: 4, on_failure: OnFailure::Run, is_barrier: true });
     let attempt =
@@ -57,7 +60,8 @@ pub fn answers() -> Vec<Answer> {
         replaced_by: Some(Id(8)),
     };
     let counts = vec![JobCount { task: task(), state, error: error(), jobs: 9 }];
-    let (queue, result) = (Some(name("jobs")), Some("640".into()));
+    let queue = Some(name("jobs"));
+    let result = Some("640".into());
     let dependency = Dependency { position: 300, queue, id: ID, task: task(), state, error: error(), result, wait };
     let attempts = |acked| AttemptCounts { acked, failed: acked + 1 };
     let durations = |sum_ms| Durations { buckets: std::array::from_fn(|index| index as u64), sum_ms };

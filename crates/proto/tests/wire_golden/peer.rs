@@ -58,7 +58,8 @@ mod status {
             };
             let last_log = LogPosition { term: 2, index: 300 };
             let status = PeerStatus { condition, last_log, committed: 299, applied: 298, progress: 5, sync_ms: None };
-            let (server, referral) = (server("a", 8080), Some(server("c", 8082)));
+            let referral = Some(server("c", 8082));
+            let server = server("a", 8080);
             let hashes = Default::default();
             let frame =
                 StatusFrame { server, replica_id: 1, boot: 4, sequence: 9, status, backed_up: 297, referral, hashes };
@@ -123,7 +124,9 @@ mod hello {
             Purpose::FinishInput,
             Purpose::Relay,
         ] {
-            let (cluster, from, to) = (Some(ClusterId(REQUEST_ID)), Some(3), Some(1 << 20));
+            let cluster = Some(ClusterId(REQUEST_ID));
+            let from = Some(3);
+            let to = Some(1 << 20);
             let hello = Hello { versions: VERSIONS, shard: 7, purpose, cluster, name: name("a"), from, to };
             golden.frame(variant(&purpose), peer::HELLO, &hello, b"");
         }
@@ -132,7 +135,9 @@ mod hello {
             Hello { versions: VERSIONS, shard: 7, purpose, cluster: None, name: name("a"), from: None, to: None };
         golden.frame(variant(&purpose), peer::HELLO, &hello, b"");
         let purpose = Purpose::LeaderRequest;
-        let (cluster, from, to) = (Some(ClusterId(REQUEST_ID)), Some(3), Some(1 << 20));
+        let cluster = Some(ClusterId(REQUEST_ID));
+        let from = Some(3);
+        let to = Some(1 << 20);
         let hello = Hello { versions: VERSIONS, shard: 7, purpose, cluster, name: name("a"), from, to };
         golden.frame(variant(&purpose), peer::HELLO, &hello, b"");
         golden.complete(VARIANTS);

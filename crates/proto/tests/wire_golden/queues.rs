@@ -64,7 +64,8 @@ macro_rules! goldens {
         #[test]
         fn $test() {
             variants!($enum: $($variant),+);
-            let (mut golden, examples) = (Golden::open($file), $examples);
+            let mut golden = Golden::open($file);
+            let examples = $examples;
             for (index, value) in examples.iter().enumerate() {
                 match examples[..index].iter().filter(|earlier| variant(earlier) == variant(value)).count() {
                     0 => golden.value(variant(value), value),
@@ -87,7 +88,8 @@ goldens!(operations, "operations.hex", Operation:
     operation_examples());
 
 fn operation_examples() -> Vec<Operation> {
-    let (queue, topic) = (|| name("jobs"), || name("events"));
+    let queue = || name("jobs");
+    let topic = || name("events");
     let change = |change| Operation::ChangeRelease { release: ID, change: Box::new(change) };
     let nack = |nack| Operation::NackInbox {
         client: name("bob"),
@@ -440,7 +442,8 @@ fn answer_examples() -> Vec<Answer> {
         tiered_messages: 2,
         tiered_bytes: 300,
     });
-    let (subscriber, when_full) = (Address::Queue(name("jobs")), WhenFull::Skip);
+    let subscriber = Address::Queue(name("jobs"));
+    let when_full = WhenFull::Skip;
     let cursor = CursorInfo { name: name("audit"), bookmark: BOOKMARK, missed: 1, idle_ms: 2, stats };
     let dead_letters = DeadLetters { queue: name("failed"), messages: 1 };
     let details = [
@@ -593,7 +596,8 @@ fn answer_examples() -> Vec<Answer> {
 
 #[test]
 fn later_steps_of_a_deletion() {
-    let (mut golden, as_of) = (Golden::open("deletion-steps.hex"), Some(301));
+    let mut golden = Golden::open("deletion-steps.hex");
+    let as_of = Some(301);
     let operation = Operation::DeleteObjects { user: None, resource: Resource::Consumers, key: None, as_of };
     golden.frame("DeleteObjects", 1, &operation, b"");
     golden.frame("Removed", 1, &Outcome::Removed { messages: 300, more: true, as_of }, b"");

@@ -89,7 +89,9 @@ fn changes() {
 fn reads() {
     use DeathReason::{DeliveryLimit, Expired, MaxLength, Rejected};
     let mut golden = Golden::open("routing-reads.hex");
-    let (limit, target, user) = (300, Some(BindingTarget::Exchange(name("rest"))), || Some(name("bob")));
+    let limit = 300;
+    let target = Some(BindingTarget::Exchange(name("rest")));
+    let user = || Some(name("bob"));
     let queries = [
         RoutingQuery::Exchange(name("orders")),
         RoutingQuery::Exchanges { after: Some(name("orders")), limit },

@@ -185,7 +185,8 @@ impl<'de> Deserializer<'de> for &mut Schema {
 
     /// Takes the first variant that has more to explore. One that names a later release is left out, with all that it contains.
     fn deserialize_enum<V: Visitor<'de>>(self, name: &str, variants: &[&str], visitor: V) -> Result<V::Value, Error> {
-        let (path, short) = (type_name::<V::Value>(), short_name(type_name::<V::Value>()));
+        let path = type_name::<V::Value>();
+        let short = short_name(type_name::<V::Value>());
         assert_eq!(*self.paths.entry(short.clone()).or_insert(path), path, "two enums have the same name");
         let is_old = |(_, variant): &(u32, &&str)| Release::of_variant(name, variant) == Release::V0_2;
         let keys = Vec::from_iter(
@@ -193,7 +194,8 @@ impl<'de> Deserializer<'de> for &mut Schema {
         );
         let (index, key) = keys.iter().find(|(_, key)| !self.explored.contains(key)).unwrap_or(&keys[0]);
 
-        let (outer, was_unfinished) = (std::mem::take(&mut self.shape), std::mem::take(&mut self.is_unfinished));
+        let outer = std::mem::take(&mut self.shape);
+        let was_unfinished = std::mem::take(&mut self.is_unfinished);
         let value = visitor.visit_enum(Variant(self, *index))?;
         let shape = std::mem::replace(&mut self.shape, format!("{outer} {short}"));
         self.lines.insert(key.clone(), shape.trim().to_owned());

@@ -109,7 +109,8 @@ impl File for DirectFile {
             blocks[end..].fill(0);
             self.direct.write_all_at(blocks, start).map_err(|error| path_error(error, "write", &self.buffered.path))?;
             *range = start..start + blocks.len() as u64;
-            (offset, bytes) = (offset + piece.len() as u64, rest);
+            offset += piece.len() as u64;
+            bytes = rest;
         }
         Ok(())
     }

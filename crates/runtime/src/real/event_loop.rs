@@ -60,10 +60,15 @@ pub(crate) struct EventLoop {
 impl EventLoop {
     pub fn start(executor: Runtime) -> io::Result<Self> {
         let timer = rustix::time::timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
-        let (state, requested, unblocked) = Default::default();
-        let (shared, executor) = (Arc::new(Shared { state, requested, unblocked, timer }), Arc::new(executor));
+        let state = Default::default();
+        let requested = Default::default();
+        let unblocked = Default::default();
+        let shared = Arc::new(Shared { state, requested, unblocked, timer });
+        let executor = Arc::new(executor);
         let named = |name: &str| thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES);
-        let (primary, standby, weak) = (shared.clone(), shared.clone(), Arc::downgrade(&executor));
+        let primary = shared.clone();
+        let standby = shared.clone();
+        let weak = Arc::downgrade(&executor);
         named("event-standby").spawn(move || {
             while rustix::io::retry_on_intr(|| rustix::io::read(&standby.timer, &mut [0; 8])).is_ok()
                 && let Some(executor) = weak.upgrade()
@@ -148,7 +153,8 @@ pub(super) fn try_run(work: BlockingWork) -> Result<BoxFuture<'static, AnyOutput
     let Some(shared) = EVENT_LOOP.with(|current| current.get().cloned()) else { return Err(work) };
     let measured = shared.clone();
     let work: BlockingWork = Box::new(move || {
-        let (started, output) = (crate::now(), work());
+        let started = crate::now();
+        let output = work();
         let average = &mut measured.state.lock().average_time;
         *average = (*average * 15 + crate::now().saturating_duration_since(started)) / 16;
         output

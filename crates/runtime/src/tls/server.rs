@@ -290,7 +290,8 @@ fn for_clients(port: &PortContents, alternative: Option<Arc<CertifiedKey>>) -> R
 }
 
 fn for_peers((certificate, key): &(Pem, Pem), ca: &Pem) -> Result<(Accepting, Arc<ClientConfig>), TlsError> {
-    let (identity, roots) = (certificate.with_key(key)?, ca.roots()?);
+    let identity = certificate.with_key(key)?;
+    let roots = ca.roots()?;
     let verifier = PeerVerifier::new(roots.clone());
     // Check now what the other servers will check. Expiry is left out, so that it cannot keep a server from starting.
     let valid_from = identity.cert.iter().map(|certificate| validity(certificate).0).max().unwrap_or(0);
@@ -320,7 +321,8 @@ fn verify(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'_>], at: U
 
 /// Fails if a CA for clients is also a CA for servers, or was issued by one.
 fn check_separate(client_ca: &Pem, peer_ca: &Pem) -> Result<(), TlsError> {
-    let (for_clients, for_peers) = (client_ca.certificates()?, peer_ca.certificates()?);
+    let for_clients = client_ca.certificates()?;
+    let for_peers = peer_ca.certificates()?;
     let is_shared = for_clients.iter().filter_map(parse).any(|client| {
         for_peers.iter().filter_map(parse).any(|peer| {
             client.public_key().raw == peer.public_key().raw || client.issuer().as_raw() == peer.subject().as_raw()
@@ -406,7 +408,8 @@ impl ServerTls {
     /// # Errors
     /// As for [`Self::load`], or a new certificate is not valid now. The previous files then stay in use.
     pub fn reload(&self) -> Result<bool, TlsError> {
-        let (contents, old) = (Contents::read(&self.0.files)?, self.loaded());
+        let contents = Contents::read(&self.0.files)?;
+        let old = self.loaded();
         if contents == old.contents {
             return Ok(false);
         }
@@ -420,7 +423,8 @@ impl ServerTls {
 
     /// Reloads the files whenever they change, and warns of certificates that are about to expire.
     pub async fn watch_files(self) -> Infallible {
-        let (mut last_error, mut warned_at) = (None, None::<Instant>);
+        let mut last_error = None;
+        let mut warned_at = None::<Instant>;
         self.loaded().warn_of_flaws();
         loop {
             if warned_at.is_none_or(|at| crate::now() >= at + EXPIRY_WARNING_INTERVAL) {

@@ -70,7 +70,8 @@ impl Input {
                 }
                 Ok(None) => {
                     let room = pipeline.read_ahead_bytes().saturating_sub(waiting_bytes + self.parked_bytes);
-                    let (length, buffered) = (self.socket.frame_len(), self.socket.buffered_len());
+                    let length = self.socket.frame_len();
+                    let buffered = self.socket.buffered_len();
                     is_open = length <= room
                         && buffered < room
                         && self.socket.read_more(room - buffered).await.is_ok_and(|is_more| is_more);

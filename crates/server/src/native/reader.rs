@@ -57,7 +57,8 @@ fn malformed(reason: impl ToString) -> Stop {
 /// Reads until the client disconnects. If the server ends the session instead, this never returns: the writer closes
 /// the connection after it has sent the reason.
 pub(crate) async fn read_frames(caller: &Caller, pipeline: &Pipeline, frames: FrameReader) -> io::Result<()> {
-    let (broker, mut frames) = (caller.broker(), Input::new(frames));
+    let broker = caller.broker();
+    let mut frames = Input::new(frames);
     frames.socket.release();
     let reader = Reader { broker, pipeline, replier: pipeline.replier() };
     let mut requests = RequestHandler::new(caller, pipeline);
@@ -162,7 +163,9 @@ impl Reader<'_> {
     /// Reads the next frame. For a large frame it first acquires a memory permit, because many clients could each send
     /// half of one.
     async fn next_frame(&self, reader: &mut FrameReader) -> io::Result<Option<(Frame, Option<PoolPermit>)>> {
-        let (mut permit, mut transfer, mut keepalive_at) = (None, None::<Transfer>, None::<runtime::Instant>);
+        let mut permit = None;
+        let mut transfer = None::<Transfer>;
+        let mut keepalive_at = None::<runtime::Instant>;
         // The progress that a large frame must reach, and the deadline for it.
         let mut due = (0, runtime::now());
         loop {
@@ -170,7 +173,8 @@ impl Reader<'_> {
                 return Ok(Some((frame, permit)));
             }
             let length = reader.frame_len();
-            let (mut max, mut timeout) = (READ_CHUNK_BYTES, IDLE_TIMEOUT);
+            let mut max = READ_CHUNK_BYTES;
+            let mut timeout = IDLE_TIMEOUT;
             if length > limits::FRAME_SMALL_BYTES {
                 if permit.is_none() {
                     permit = Some(self.with_keepalive(self.broker.reserve_frame(length)).await);

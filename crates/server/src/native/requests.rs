@@ -70,7 +70,8 @@ impl<'a> RequestHandler<'a> {
             }
             Request::CreateToken { request_id, user, token, description, expires_at } => {
                 let slot = self.token_slots.clone().acquire_owned().await;
-                let (session, replier) = (self.pipeline.session(), self.replier.clone());
+                let session = self.pipeline.session();
+                let replier = self.replier.clone();
                 drop(runtime::spawn(async move {
                     let id = session.create_token(request_id, &user, &token, description, expires_at).await;
                     drop(slot);
@@ -123,7 +124,8 @@ impl<'a> RequestHandler<'a> {
         let Ok(slot) = self.poll_slots.clone().try_acquire_owned() else {
             return self.replier.send(rejection(request_id, RequestError::Busy));
         };
-        let (session, replier) = (self.pipeline.session(), self.replier.clone());
+        let session = self.pipeline.session();
+        let replier = self.replier.clone();
         drop(runtime::spawn(async move {
             let result = session.query(&query, wait).await;
             drop(slot);
@@ -135,7 +137,8 @@ impl<'a> RequestHandler<'a> {
         let Ok(slot) = self.poll_slots.clone().try_acquire_owned() else {
             return self.replier.send(rejection(request_id, RequestError::Busy));
         };
-        let (caller, replier) = (self.caller.clone(), self.replier.clone());
+        let caller = self.caller.clone();
+        let replier = self.replier.clone();
         drop(runtime::spawn(async move {
             let reply = caller.cluster(digest).await.map(|mut view| {
                 // Exclude the requesting session.
@@ -159,7 +162,8 @@ impl<'a> RequestHandler<'a> {
         let Some(slot) = self.caller.broker().try_start_read() else {
             return self.replier.send(rejection(request_id, RequestError::Busy));
         };
-        let (session, replier) = (self.pipeline.session(), self.replier.clone());
+        let session = self.pipeline.session();
+        let replier = self.replier.clone();
         self.reads.push(AbortOnDrop(runtime::spawn(async move {
             let result = session.query(&query, wait).await;
             drop(slot);

@@ -52,7 +52,8 @@ pub(crate) async fn write_events(pipeline: &Pipeline, mut writer: FrameWriter, c
             }
             let SessionEvent { mut reply, mut contents } = event;
             if let Some(rejection) = mismatch::replace_reply(&reply, client) {
-                (reply, contents) = (rejection, Vec::new());
+                reply = rejection;
+                contents = Vec::new();
                 if reply.request_id().is_none() {
                     // The client cannot continue without this event, and must not see the later ones.
                     frame::put(&mut buffer, REPLY_KIND, &reply, &[]);

@@ -44,7 +44,9 @@ pub(super) fn delete_objects(
         return Err(ErrorCode::InvalidSetting(reason.into()).into());
     }
     logs.catalog.measure();
-    let (namespace, mut messages, mut more) = (context.namespace(), 0, false);
+    let namespace = context.namespace();
+    let mut messages = 0;
+    let mut more = false;
     let as_of = as_of.unwrap_or(logs.catalog.applied);
     let deletion = Deletion { by: context.id, as_of, turn: (Task::Delete, namespace).into() };
     match (logs.catalog.accounts.find(&(namespace, user)), key) {
@@ -175,7 +177,8 @@ fn delete_object(
         key.and_then(|key| logs.catalog.destinations.try_get(key))
             .map_or(0, |it| it.inbox.backlog() + it.inbox.usage.reserved)
     };
-    let (before, spent) = (backlog(logs), logs.budget.spent());
+    let before = backlog(logs);
+    let spent = logs.budget.spent();
     match (resource, key, name) {
         (Resource::Sessions, Some(key), _) => delete_session(logs, key, emit)?,
         (Resource::Producers, ..) if logs.catalog.connections.get(Id(*id)).is_some() => {
@@ -225,7 +228,8 @@ fn delete_object(
         (Resource::LastValues, _, Some(topic)) => logs.remove_last_value(namespace, topic)?,
         (Resource::IdempotencyKeys, Some(key), _) => {
             let details = logs.catalog.destination_mut(key).details_mut();
-            (details.idempotency_keys, details.key_generation) = (0, details.key_generation.saturating_add(1));
+            details.idempotency_keys = 0;
+            details.key_generation = details.key_generation.saturating_add(1);
             logs.remove_deleted_keys(logs.catalog.destinations.get(key).log_id(), emit)?;
         }
         _ => {}

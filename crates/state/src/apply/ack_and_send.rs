@@ -29,7 +29,9 @@ pub(super) fn ack_and_send(
         ended => return Err(SendRejection::DeliveryEnded(ended).into()),
     }
     let acked = acked_message(logs, &operation.ack)?;
-    let (mut claims, mut results, mut contents) = (Claims::replacing(acked), Vec::new(), send.contents);
+    let mut claims = Claims::replacing(acked);
+    let mut results = Vec::new();
+    let mut contents = send.contents;
     let mut copies = 0;
     for (id, header) in (send.context.id.0..).zip(&operation.results) {
         let content;

@@ -72,8 +72,10 @@ pub(crate) fn apply_batches(
 /// Applies a batch whose first command has ordinal `first` in the entry. Commands that take more than
 /// the declared number of ids are skipped, because their ids would collide with those of the next batch.
 fn apply_batch(logs: &mut Logs<'_>, entry: &Bytes, batch: &Batch, first: u32, emit: EffectSink<'_>) -> io::Result<()> {
-    let (origin, mut frames) = (batch.header.origin, &batch.frames[..]);
-    let (mut ordinal, end) = (first, first.saturating_add(batch.header.commands).min(ENTRY_IDS_MAX));
+    let origin = batch.header.origin;
+    let mut frames = &batch.frames[..];
+    let mut ordinal = first;
+    let end = first.saturating_add(batch.header.commands).min(ENTRY_IDS_MAX);
     let is_stale = batch.header.formed_at.is_none_or(|time| time < logs.catalog.stale_before);
     let mut acting = Acting::new(Actor { namespace: batch.header.scope.namespace, subject: None });
     let mut has_account = false;
@@ -89,7 +91,10 @@ fn apply_batch(logs: &mut Logs<'_>, entry: &Bytes, batch: &Batch, first: u32, em
         let next_ordinal = ordinal.saturating_add(checked.as_ref().map_or(1, |(command, _)| command.id_count()));
         let too_many = MalformedCommand("the batch holds more commands than its header declares");
         match checked.and_then(|checked| if next_ordinal <= end { Ok(checked) } else { Err(too_many) }) {
-            Ok((Command::ActAs(actor), _)) => (acting, has_account) = (Acting::new(actor), false),
+            Ok((Command::ActAs(actor), _)) => {
+                acting = Acting::new(actor);
+                has_account = false;
+            }
             Ok((command, content)) => {
                 if !std::mem::replace(&mut has_account, true) {
                     logs.catalog.open_account(&acting);
@@ -130,7 +135,8 @@ fn apply_command(
     );
     match command {
         Command::Send { producer, sequence, confirmed, to } => {
-            let (to, sizes) = (&Target::Client(to), &[content.len() as u32]);
+            let to = &Target::Client(to);
+            let sizes = &[content.len() as u32];
             let message = Messages { to, options: None, keys: &[], sizes, contents: content };
             send::send(logs, context, (producer, sequence, confirmed), iter::once(message), emit)?;
         }
@@ -138,7 +144,8 @@ fn apply_command(
             send::send(logs, context, (producer, sequence, confirmed), Messages::of_run(groups, sizes, content), emit)?;
         }
         Command::SendWithOptions { producer, sequence, confirmed, ref to, mut options } => {
-            let (key, sizes) = (options.idempotency_key.take().map(KeyHash), &[content.len() as u32]);
+            let key = options.idempotency_key.take().map(KeyHash);
+            let sizes = &[content.len() as u32];
             let options = Some(&options).filter(|options| **options != SendOptions::default());
             let message = Messages { to, options, keys: key.as_slice(), sizes, contents: content };
             send::send(logs, context, (producer, sequence, confirmed), iter::once(message), emit)?;
@@ -181,7 +188,8 @@ fn apply_command(
 /// The feature level that a cluster needs for `batch`, or `None` if this build does not know all of its commands.
 pub fn required_level(batch: &Batch) -> Option<FeatureLevel> {
     Unsupported::check_scope(batch.header.scope).ok()?;
-    let (mut frames, mut level) = (&batch.frames[..], FeatureLevel::INITIAL);
+    let mut frames = &batch.frames[..];
+    let mut level = FeatureLevel::INITIAL;
     while let Some(next) = next_frame(&mut frames) {
         match next.and_then(|(kind, payload)| check_command(kind, payload)) {
             Ok((command, _)) => level = level.max(command.feature_level()),

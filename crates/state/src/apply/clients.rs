@@ -24,7 +24,8 @@ pub(super) fn register(
     server: &str,
     emit: EffectSink<'_>,
 ) -> Result<Outcome, ErrorCode> {
-    let (name, server) = (checked_name(name)?, checked_server(server)?);
+    let name = checked_name(name)?;
+    let server = checked_server(server)?;
     if let Some(key) = logs.catalog.destinations.key_of(context.namespace(), &name) {
         return Err(ErrorCode::AlreadyRegistered { registration: logs.catalog.destinations.get(key).id });
     }
@@ -139,7 +140,8 @@ pub(super) fn set_inbox(
     emit: EffectSink<'_>,
 ) -> Result<Outcome, RequestError> {
     let key = logs.catalog.destinations.client_key_of(namespace, client).ok_or(ErrorCode::NotRegistered)?;
-    let (limit, retained) = (RETAINED_MESSAGES_MAX, settings.retain_messages);
+    let limit = RETAINED_MESSAGES_MAX;
+    let retained = settings.retain_messages;
     if retained > limit {
         let reason = format!("an inbox can retain at most {limit} acked messages, not {retained}");
         return Err(ErrorCode::Malformed(reason).into());

@@ -78,7 +78,8 @@ fn open(
     server: &str,
     label: ConnectionLabel,
 ) -> Result<ConnectionId, ErrorCode> {
-    let (server, sender) = (checked_server(server)?, logs.ensure_anonymous(context.account()));
+    let server = checked_server(server)?;
+    let sender = logs.ensure_anonymous(context.account());
     // No `OpenProducer` must find the producer by its request id.
     let request_id = internal_request_id(secure_hash(&[b"connection", &request_id.to_le_bytes()]) >> 1);
     let catalog = &mut *logs.catalog;
@@ -88,7 +89,8 @@ fn open(
         return catalog.check_connection(context.principal(), Some(id)).map(|()| id);
     }
     catalog.check_count(context.acting, Resource::Producers)?;
-    let (id, (namespace, owner)) = (catalog.add_producer(context, request_id, sender), context.account());
+    let id = catalog.add_producer(context, request_id, sender);
+    let (namespace, owner) = context.account();
     catalog.producers.disable_timeout(id);
     catalog.connections.insert(context.id, Connection { namespace, owner, server, label, opened_at: catalog.utc });
     catalog.changes.touch(DirtyKey::Connection(context.id));
@@ -114,7 +116,8 @@ fn close(
 
 /// Returns whether the connection had such a subscribed consumer.
 fn cancel(logs: &mut Logs<'_>, connection: Option<ConnectionId>, consumer: ConsumerId) -> bool {
-    let (base, consumers) = (logs.catalog.id_base, &mut logs.catalog.consumers);
+    let base = logs.catalog.id_base;
+    let consumers = &mut logs.catalog.consumers;
     let bound = consumers.get(base.strip(consumer)).filter(|it| it.is_subscribed()).and_then(|it| it.bound);
     let is_own = bound.is_some_and(|it| Some(base.apply(it.connection)) == connection);
     if is_own && let Some(mut taken) = consumers.take(base.strip(consumer)) {

@@ -83,7 +83,8 @@ pub(super) fn receive(
     }
     let (key, mut taken) = new_consumer(logs, context, queue, new, options)?;
     logs.catalog.mark_used(key);
-    let (mut wanted, mut bytes) = (logs.catalog.leasable(key)?.min(taken.consumer.attachment.prefetch.into()), 0);
+    let mut wanted = logs.catalog.leasable(key)?.min(taken.consumer.attachment.prefetch.into());
+    let mut bytes = 0;
     let suspects = logs.catalog.queue(key)?.suspects;
     if wanted > 0 && suspects > 0 && !logs.is_turn_of_others(key)? && !logs.withholds_suspect(key)? {
         logs.grant_suspects(key, &mut taken, emit)?;
@@ -183,13 +184,15 @@ pub(super) fn settle(
         && revision > taken.consumer.prefetch_revision
     {
         let consumer = &mut taken.consumer;
-        (consumer.prefetch_revision, consumer.attachment.prefetch) = (revision, prefetch.min(PREFETCH_MAX));
+        consumer.prefetch_revision = revision;
+        consumer.attachment.prefetch = prefetch.min(PREFETCH_MAX);
         consumer.highest_prefetch = consumer.highest_prefetch.max(consumer.attachment.prefetch);
     }
     let lease_ms = logs.catalog.lease_ms(&taken.consumer);
     let mut statuses = Vec::<(Tags, LeaseStatus)>::with_capacity(settlements.len());
     for (tags, settlement) in settlements {
-        let (mut tags, reported) = (range_of(*tags), statuses.len());
+        let mut tags = range_of(*tags);
+        let reported = statuses.len();
         if !apply_settlement(logs, &mut taken, tags.clone(), settlement, emit)? {
             statuses.push((tags_of(&tags), LeaseStatus::Backpressure));
             continue;
@@ -222,7 +225,8 @@ fn apply_settlement(
     let (Some((first, lease)), Some(key)) = (first, logs.catalog.owner_of(taken.consumer.queue)) else {
         return Ok(true);
     };
-    let (offset, lease_ms) = (lease.offsets(&first).start, logs.catalog.lease_ms(&taken.consumer));
+    let offset = lease.offsets(&first).start;
+    let lease_ms = logs.catalog.lease_ms(&taken.consumer);
     let after = |millis: u64| Time(logs.catalog.time.0.saturating_add(millis.min(LEASE_MS_MAX)));
     match settlement {
         Settlement::Complete(result) if !lease.is_cancelled && logs.keeps_result(key, offset)? => {
@@ -306,7 +310,8 @@ pub(super) fn lose_consumer(logs: &mut Logs<'_>, id: Id, is_closed: bool, emit: 
     else {
         return;
     };
-    let (since, max_ms) = (logs.catalog.time, if is_closed { CLOSED_GRACE_MS } else { u64::MAX });
+    let since = logs.catalog.time;
+    let max_ms = if is_closed { CLOSED_GRACE_MS } else { u64::MAX };
     let until = Time(since.0.saturating_add(queue.settings.grace_ms.min(max_ms)));
     let Some(mut taken) = logs.catalog.consumers.take(id) else { return };
     let life = if taken.consumer.bound.is_some() { Life::Running } else { Life::Lost { until, since, max_ms } };

@@ -25,7 +25,8 @@ const DEAD_LETTER_WAIT_MS: u64 = 1000;
 pub(super) const NO_QUEUE: RoutingOutcome = RoutingOutcome::Queue { existed: false, messages: 0, consumers: 0 };
 
 pub(super) fn counts(catalog: &Catalog, key: u32) -> RoutingOutcome {
-    let (messages, consumers) = (catalog.destinations.get(key).ready(), catalog.subscribed_to(key).count() as u32);
+    let messages = catalog.destinations.get(key).ready();
+    let consumers = catalog.subscribed_to(key).count() as u32;
     RoutingOutcome::Queue { existed: true, messages, consumers }
 }
 
@@ -110,13 +111,17 @@ fn reuse(
     }
     check_repeated(queue.declared(), declaration)?;
     check_exclusive_count(catalog, exclusive_to)?;
-    catalog.change_declared(key, |it| (it.is_abandoned, it.exclusive_to) = (false, exclusive_to));
+    catalog.change_declared(key, |it| {
+        it.is_abandoned = false;
+        it.exclusive_to = exclusive_to;
+    });
     Ok(())
 }
 
 fn check_exclusive_count(catalog: &Catalog, connection: Option<Id>) -> Result<(), ErrorCode> {
     if connection.is_some_and(|id| catalog.lifetimes.exclusive_to(id).len() >= EXCLUSIVE_QUEUES_MAX) {
-        let (objects, limit) = ("exclusive queues of one connection".to_owned(), EXCLUSIVE_QUEUES_MAX as u64);
+        let objects = "exclusive queues of one connection".to_owned();
+        let limit = EXCLUSIVE_QUEUES_MAX as u64;
         return Err(RoutingError::TooMany { objects, limit }.into());
     }
     Ok(())
@@ -189,7 +194,9 @@ pub(super) fn set_overrides(
     let owner = if is_adopted { logs.catalog.namespace_account(context.namespace()) } else { creator };
     logs.catalog.change_declared(key, |it| {
         it.argument_bytes = (arguments::bytes(&it.declaration.arguments) + arguments::bytes(&overrides)) as u64;
-        (it.overrides, it.rules, it.owner) = (overrides, rules, owner);
+        it.overrides = overrides;
+        it.rules = rules;
+        it.owner = owner;
     });
     logs.catalog.mark_used(key);
     // A lower delivery limit dead-letters at once, so the new exchange must be in place.

@@ -35,8 +35,10 @@ pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink
     clear_config(logs, key)?;
     logs.set_age_check(key, None)?;
     if let Some(queue) = logs.catalog.destinations.get(key).queue() {
-        let (ids, rows) = (queue.job_ids.clone(), queue.results.rows.clone());
-        let (log, jobs) = (logs.catalog.destinations.get(key).log_id(), queue.jobs);
+        let ids = queue.job_ids.clone();
+        let rows = queue.results.rows.clone();
+        let log = logs.catalog.destinations.get(key).log_id();
+        let jobs = queue.jobs;
         if jobs.relation_bytes > 0 {
             logs.index.jobs.mark([log.0, DELETED_QUEUE])?;
         }
@@ -55,7 +57,8 @@ pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink
     }
     let held = destination.meter.held();
     logs.catalog.activity.count(&mut destination, Event::Ended(ReleaseReason::Deregistered), held);
-    let (log, has_delayed) = (destination.log_id(), destination.details().has_scheduled());
+    let log = destination.log_id();
+    let has_delayed = destination.details().has_scheduled();
     let floor = destination.floor();
     let Destination { id, role, namespace, inbox, .. } = &mut destination;
     logs.catalog.changes.registration_removed(*id, logs.catalog.id_base);
@@ -150,7 +153,8 @@ pub(super) fn release_session(
 /// Removes the subscriptions, inbox settings and retained acked messages of a destination that is being deleted.
 fn clear_config(logs: &mut Logs<'_>, key: u32) -> io::Result<()> {
     let client = logs.catalog.destinations.get_mut(key);
-    let (registration, namespace) = (client.id, client.namespace);
+    let registration = client.id;
+    let namespace = client.namespace;
     let Some(config) = client.config.take() else { return Ok(()) };
     logs.budget.spend((Task::Release, namespace), config.len() as u64 + client.inbox.retained.messages);
     if config.settings != InboxSettings::default() {

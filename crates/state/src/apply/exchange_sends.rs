@@ -26,7 +26,8 @@ pub(super) fn publish(
     if !is_complete {
         return Err(fanout::too_many(queues.len() as u32));
     }
-    let (namespace, count) = (send.context.namespace(), send.sizes.len() as u64);
+    let namespace = send.context.namespace();
+    let count = send.sizes.len() as u64;
     if queues.is_empty() && send.options.mandatory {
         logs.catalog.count_routed(namespace, exchange, count, true);
         return Err(SendRejection::NoSubscribers.into());
@@ -44,7 +45,8 @@ pub(super) fn copy_to(
     queues: &[u32],
     emit: EffectSink<'_>,
 ) -> Result<u32, NotSent> {
-    let (mut route, mut dead_lettering) = (Route::default(), Vec::new());
+    let mut route = Route::default();
+    let mut dead_lettering = Vec::new();
     for &key in queues {
         match logs.catalog.admission(key, first_content(send)) {
             Admission::Full => return Err(quota_rejection(logs, send, queues).into()),
@@ -71,8 +73,10 @@ fn quota_rejection(logs: &Logs<'_>, send: &Outgoing<'_>, queues: &[u32]) -> Send
 
 /// How many of the first messages of `run` can be stored together: they have one route, and are far from every limit.
 pub(super) fn run_length(logs: &mut Logs<'_>, run: &Outgoing<'_>, exchange: &str) -> usize {
-    let (namespace, first) = (run.context.namespace(), first_content(run));
-    let (head, envelope) = (headers::head(first), Envelope::of(first));
+    let namespace = run.context.namespace();
+    let first = first_content(run);
+    let head = headers::head(first);
+    let envelope = Envelope::of(first);
     let has_same_keys = |content: &[u8]| Envelope::of(content).keys().eq(envelope.keys());
     let units_left = logs.budget.units_left((Task::Fanout, namespace));
     if units_left == 0 || !contents(run).nth(1).is_some_and(has_same_keys) {
@@ -82,7 +86,8 @@ pub(super) fn run_length(logs: &mut Logs<'_>, run: &Outgoing<'_>, exchange: &str
     let Ok(Matched { queues, reads_headers, is_complete: true, .. }) = find_queues(logs, run, exchange) else {
         return 1;
     };
-    let (most, bytes) = (run.sizes.len() as u64, run.bytes());
+    let most = run.sizes.len() as u64;
+    let bytes = run.bytes();
     if (queues.is_empty() && run.options.mandatory)
         || !queues.iter().all(|key| logs.catalog.has_capacity(*key, bytes, most - 1))
         || !budget::take_headroom(logs, namespace, counted_bytes(most, bytes) * queues.len() as u64)
@@ -107,7 +112,8 @@ fn reads_each_message(logs: &Logs<'_>, key: u32) -> bool {
 }
 
 fn find_queues(logs: &Logs<'_>, send: &Outgoing<'_>, exchange: &str) -> Result<Matched, SendRejection> {
-    let (namespace, content) = (send.context.namespace(), first_content(send));
+    let namespace = send.context.namespace();
+    let content = first_content(send);
     if logs
         .catalog
         .exchanges

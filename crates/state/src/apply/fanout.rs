@@ -77,7 +77,8 @@ pub(crate) enum NotSent {
 /// Finds the route of a run's smallest message, because a subscriber that is too full for that is too full for all. Changes
 /// nothing but the entry's budget.
 pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -> Result<Route, NotSent> {
-    let (namespace, bytes) = (send.context.namespace(), send.smallest_bytes());
+    let namespace = send.context.namespace();
+    let bytes = send.smallest_bytes();
     if send.options.receipt && logs.catalog.lacks_capacity(send.sender, 0, 0) {
         return Err(SendRejection::NoCapacityForReceipt.into());
     }
@@ -107,7 +108,8 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -
             one(logs.catalog.usable_queue(namespace, name), SendRejection::NoSuchQueue, SendRejection::QueueFull)?
         }
         Target::Clients(names) => {
-            let (mut route, mut unreached) = (Route::default(), Unreached::default());
+            let mut route = Route::default();
+            let mut unreached = Unreached::default();
             logs.work.sending += names.len() as u64;
             for (index, name) in names.iter().enumerate() {
                 match logs.catalog.destinations.key_of(namespace, name) {
@@ -195,7 +197,8 @@ pub(super) fn store(
     route: &Route,
     emit: EffectSink<'_>,
 ) -> io::Result<SendOutcome> {
-    let (id, bytes) = (send.context.id, send.bytes());
+    let id = send.context.id;
+    let bytes = send.bytes();
     for key in &route.recipients {
         logs.free_capacity(*key, bytes, send.receipt_slots(*key), emit)?;
     }
@@ -222,7 +225,8 @@ pub(super) fn store(
         let sender = Some((send.context.origin, send.producer));
         logs.catalog.mark_publish((send.context.namespace(), topic), sender, send.options.last_value.is_some());
     }
-    let (inboxes, full) = (route.recipients.len() as u32, route.missed());
+    let inboxes = route.recipients.len() as u32;
+    let full = route.missed();
     let expires_at = store_run(
         logs,
         send,
@@ -294,7 +298,8 @@ pub(super) fn store_run(
     if pending == 0 {
         return None;
     }
-    let (expires_at, due) = (expiry(logs, options), due(logs, options).map(|due| due.to_utc(logs.catalog.stamp())));
+    let expires_at = expiry(logs, options);
+    let due = due(logs, options).map(|due| due.to_utc(logs.catalog.stamp()));
     let topic = if let Target::Topic(name) = send.to { Some(name) } else { None };
     let extra = Extra { topic: None, tracked, receipt: None, expires_at, due, priority: options.priority };
     let run = Run {
@@ -341,7 +346,8 @@ fn schedule(
     due: Deadline,
     is_waiting: bool,
 ) -> io::Result<()> {
-    let (namespace, sender) = (send.context.namespace(), logs.catalog.destinations.get(send.sender).log_id());
+    let namespace = send.context.namespace();
+    let sender = logs.catalog.destinations.get(send.sender).log_id();
     let copies: Vec<DelayedTo> = match send.to {
         Target::Topic(name) => vec![DelayedTo::publish(namespace, sender, Some(name), send.options.last_value)],
         Target::Broadcast => vec![DelayedTo::publish(namespace, sender, None, None)],

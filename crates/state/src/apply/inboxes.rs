@@ -53,10 +53,12 @@ pub(super) fn link_inbox(
     admission: Admission,
     emit: EffectSink<'_>,
 ) -> io::Result<Attached> {
-    let (before, connection) = (logs.catalog.destinations.get(key).presence(), new.connection);
+    let before = logs.catalog.destinations.get(key).presence();
+    let connection = new.connection;
     new.server.iter().for_each(|server| logs.catalog.destinations.assign_server(key, server.clone()));
     let client = logs.catalog.destinations.get_mut(key);
-    let (id, epoch) = (client.id, client.inbox.epoch());
+    let id = client.id;
+    let epoch = client.inbox.epoch();
     client.last_seen = logs.catalog.time;
     if let (Admission::Resumed, Some(current)) = (admission, &mut client.inbox.consumer) {
         disconnect(current, id, epoch, emit);

@@ -47,7 +47,8 @@ fn cancel(logs: &mut Logs<'_>, key: u32, job: &FoundJob, emit: EffectSink<'_>) -
         && let Some((consumer, tag)) = logs.catalog.holder_of(logs.catalog.destinations.get(key), message.first)
         && let Some(mut taken) = logs.catalog.consumers.take(consumer)
     {
-        let (consumer, tags) = (logs.catalog.id_base.apply(consumer), tag..tag + 1);
+        let consumer = logs.catalog.id_base.apply(consumer);
+        let tags = tag..tag + 1;
         emit(Effect::LeasesExpired { consumer, tags: tags_of(&tags), cancelled: true });
         match taken.consumer.leases.get(&tag).copied().filter(|_| taken.consumer.confirms_stops) {
             Some(lease) => {
@@ -94,8 +95,8 @@ pub(super) fn change_jobs(
     change: &JobChange,
     emit: EffectSink<'_>,
 ) -> Result<Outcome, RequestError> {
-    let (key, turn) =
-        (logs.catalog.queue_key(context.namespace(), &change.queue)?, (Task::Redrive, context.namespace()));
+    let key = logs.catalog.queue_key(context.namespace(), &change.queue)?;
+    let turn = (Task::Redrive, context.namespace());
     let applies_to =
         |state| change.action.states().contains(&state) && (change.states.is_empty() || change.states.contains(&state));
     if applies_to(JobState::DeadLettered) {
@@ -106,7 +107,9 @@ pub(super) fn change_jobs(
             &dead_letters,
         )?;
     }
-    let (as_of, mut changed, mut skipped) = (change.as_of.unwrap_or(u64::MAX), 0, 0);
+    let as_of = change.as_of.unwrap_or(u64::MAX);
+    let mut changed = 0;
+    let mut skipped = 0;
     for (id, position) in change.jobs.iter().zip(0..) {
         if !logs.budget.allows(turn) {
             logs.report_stop_in(Work::JobChange, key, position);

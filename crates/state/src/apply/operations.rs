@@ -19,7 +19,8 @@ pub(super) fn operate(
     operation: Operation,
     emit: EffectSink<'_>,
 ) -> Result<Outcome, RequestError> {
-    let (is_remembered, frees_space) = (operation.is_remembered(), operation.admission() != Admission::Waits);
+    let is_remembered = operation.is_remembered();
+    let frees_space = operation.admission() != Admission::Waits;
     let apply = |logs: &mut Logs<'_>| apply_operation(logs, context, request_id, operation, emit);
     if is_remembered { remembered::once(logs, context.acting, request_id, frees_space, apply) } else { apply(logs) }
 }

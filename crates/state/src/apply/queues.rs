@@ -91,7 +91,8 @@ pub(super) fn pause_queue(
     name: &str,
     duration_ms: u64,
 ) -> Result<Outcome, RequestError> {
-    let (key, end) = (logs.catalog.queue_key(namespace, name)?, Time(logs.catalog.time.0.saturating_add(duration_ms)));
+    let key = logs.catalog.queue_key(namespace, name)?;
+    let end = Time(logs.catalog.time.0.saturating_add(duration_ms));
     let until = &mut logs.catalog.queue_mut(key)?.jobs.paused_until;
     *until = end.max(*until);
     logs.review_later(key);
@@ -143,13 +144,14 @@ pub(super) fn redrive(
     up_to: Option<Offset>,
     emit: EffectSink<'_>,
 ) -> Result<Outcome, RequestError> {
-    let (key, to) =
-        (logs.catalog.queue_key(namespace, queue)?, to.map(|to| logs.catalog.queue_key(namespace, to)).transpose()?);
+    let key = logs.catalog.queue_key(namespace, queue)?;
+    let to = to.map(|to| logs.catalog.queue_key(namespace, to)).transpose()?;
     if to == Some(key) {
         return Err(ErrorCode::InvalidSetting("a queue cannot be redriven into itself".into()).into());
     }
     let up_to = up_to.map_or(u64::MAX, |offset| offset.0).min(logs.catalog.destinations.get(key).inbox.end());
-    let (mut moved, mut skipped) = (0, 0);
+    let mut moved = 0;
+    let mut skipped = 0;
     while logs.budget.allows((Task::Redrive, namespace)) {
         let Some(found) = logs.first_unleased(key, from, up_to)?.map(|found| found.head()) else {
             return Ok(Outcome::Redriven { moved, skipped, next: None });

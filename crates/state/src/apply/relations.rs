@@ -126,7 +126,9 @@ fn find_dependencies(
     send: &Outgoing<'_>,
     jobs: &[JobRef],
 ) -> Result<Vec<(JobKey, Node, Option<Bytes>)>, NotSent> {
-    let (mut nodes, mut known_grants, mut storage) = (Vec::with_capacity(jobs.len()), None, None);
+    let mut nodes = Vec::with_capacity(jobs.len());
+    let mut known_grants = None;
+    let mut storage = None;
     for job in jobs {
         logs.work.sending += 4 * WorkBudget::ROW;
         let (key, dependency) = resolve(logs, send, job)?;
@@ -170,7 +172,8 @@ fn node_for(logs: &mut Logs<'_>, found: FoundJob) -> io::Result<(Node, Option<By
         is_dead_letter =
             annotation.is_some_and(|it| it.dead_job.is_some_and(|dead| logs.catalog.owner_of(dead.origin).is_some()));
     }
-    let (sender, ended) = (found.sender(logs.index)?, ended.then_some(found.info.state));
+    let sender = found.sender(logs.index)?;
+    let ended = ended.then_some(found.info.state);
     Ok((Node { sender, task, ended, is_dead_letter, ..Node::default() }, found.info.result))
 }
 
@@ -195,14 +198,17 @@ fn find_expecting(
 
 /// Checks that none of `dependencies` is `waiter` or waits for it, however indirectly.
 fn check_for_cycle(logs: &mut Logs<'_>, waiter: JobKey, dependencies: BTreeSet<&JobKey>) -> Result<(), NotSent> {
-    let (mut pending, mut seen, mut followed) = (vec![waiter], BTreeSet::new(), 0);
+    let mut pending = vec![waiter];
+    let mut seen = BTreeSet::new();
+    let mut followed = 0;
     while let Some(job) = pending.pop().filter(|_| !dependencies.is_empty()) {
         if dependencies.contains(&job) {
             return Err(bad(job[1], BadRelation::Cycle));
         }
         let mut from = 0;
         while let Some(dependent) = logs.index.jobs.first_dependent(job, from)? {
-            (from, followed) = (dependent[1].saturating_add(1), followed + 1);
+            from = dependent[1].saturating_add(1);
+            followed += 1;
             logs.work.sending += WorkBudget::ROW;
             if followed > CYCLE_SEARCH_MAX {
                 return Err(bad(waiter[1], BadRelation::TooManyDependents));
@@ -220,7 +226,9 @@ fn send_unique(
     unique: Unique,
     emit: EffectSink<'_>,
 ) -> Result<SendOutcome, NotSent> {
-    let (log, id, now) = (logs.catalog.destinations.get(key).log_id(), send.context.id, logs.catalog.time);
+    let log = logs.catalog.destinations.get(key).log_id();
+    let id = send.context.id;
+    let now = logs.catalog.time;
     let mut replaced = None;
     if let Some((last, bytes)) = key_holder(logs, key, unique)? {
         let UniqueMode::Debounce { max_wait_ms } = unique.mode else { return Ok(SendOutcome::Merged(last.id)) };
@@ -231,7 +239,8 @@ fn send_unique(
             if !may_change(logs, &send, key, node.sender) {
                 return Err(bad(last.id.0, BadRelation::NotOwner));
             }
-            (send.options.delay_ms, replaced) = (send.options.delay_ms.min(left_ms), Some((last, bytes)));
+            send.options.delay_ms = send.options.delay_ms.min(left_ms);
+            replaced = Some((last, bytes));
         }
     }
     let route = admit(logs, &send, replaced.map(|(_, bytes)| (key, bytes)))?;

@@ -32,7 +32,8 @@ pub(super) fn announce(
     announcement: Announcement,
 ) -> Result<Announced, ErrorCode> {
     announcement.check()?;
-    let (releases, now) = (&logs.catalog.releases, logs.catalog.time);
+    let releases = &logs.catalog.releases;
+    let now = logs.catalog.time;
     let known =
         releases.of(context.namespace(), Some(context.principal()), None).find(|(_, it)| it.name == announcement.name);
     let Some((id, mut own)) = known.map(|(id, it)| (id, it.clone())) else { return add(logs, context, announcement) };
@@ -45,7 +46,9 @@ pub(super) fn announce(
     let is_silent = |it: &StoredRelease| age(it.announced_at.max(own.running_since)) >= limits::RELEASE_SILENCE_MS;
     let mut superseded = releases.superseding(&own).is_some();
     if superseded && releases.rivals(&own).all(|(_, it)| it.rank < own.rank || is_silent(it)) {
-        (own.epoch, own.is_pending, superseded) = (context.id, true, false);
+        own.epoch = context.id;
+        own.is_pending = true;
+        superseded = false;
     }
     let pending = own.is_pending;
     update(logs, id, |stored| *stored = own);
@@ -54,7 +57,9 @@ pub(super) fn announce(
 
 /// Stores a new release. At a limit, it replaces the one that was announced least recently.
 fn add(logs: &mut Logs<'_>, context: CommandContext<'_>, announcement: Announcement) -> Result<Announced, ErrorCode> {
-    let (id, (namespace, owner), now) = (context.id, context.account(), logs.catalog.time);
+    let id = context.id;
+    let (namespace, owner) = context.account();
+    let now = logs.catalog.time;
     let new = StoredRelease {
         namespace,
         owner,
@@ -102,8 +107,11 @@ pub(super) fn change(
     let now = logs.catalog.time;
     match change {
         ReleaseChange::Activate => update(logs, id, |it| {
-            (it.rank, it.epoch, it.is_pending) = (context.id, context.id, true);
-            (it.running_since, it.announced_at) = (now, now);
+            it.rank = context.id;
+            it.epoch = context.id;
+            it.is_pending = true;
+            it.running_since = now;
+            it.announced_at = now;
         }),
         ReleaseChange::Delete => remove(logs, id),
         // A pending release goes on, because two programs that share a queue may start at the same time.
@@ -128,11 +136,15 @@ fn declare_queue(
     emit: EffectSink<'_>,
 ) -> Result<Outcome, RequestError> {
     let key = logs.catalog.queue_key(own.namespace, name)?;
-    let (queue, mut wanted) = (logs.catalog.queue(key)?, queues::merged(Vec::new(), settings));
+    let queue = logs.catalog.queue(key)?;
+    let mut wanted = queues::merged(Vec::new(), settings);
     let live = queue.claims.iter().filter_map(|(setting, id)| Some((setting, *id, logs.catalog.releases.get(*id)?)));
-    let (live, given) = (Vec::from_iter(live), wanted.clone());
+    let live = Vec::from_iter(live);
+    let given = wanted.clone();
     let has_field = |list: &[QueueSetting], of: &QueueSetting| list.iter().any(|it| it.has_field_of(of));
-    let (mut outcome, mut restored, mut dropped) = (Outcome::Done, Vec::new(), Vec::new());
+    let mut outcome = Outcome::Done;
+    let mut restored = Vec::new();
+    let mut dropped = Vec::new();
     for &(claimed, _, holder) in &live {
         if holder.epoch > own.epoch && has_field(&given, claimed) {
             wanted.retain(|it| !it.has_field_of(claimed));
@@ -174,7 +186,8 @@ fn declare_schedule(
     let digest = schedules::digest(&schedule);
     let claim = |logs: &mut Logs<'_>, id: Id| {
         schedules::update(logs, id, |it| {
-            (it.claim, it.status.declared_by) = (Some((release, digest)), Some(own.name.clone()))
+            it.claim = Some((release, digest));
+            it.status.declared_by = Some(own.name.clone());
         });
     };
     let Some((id, stored)) = logs.catalog.schedules.find(own.namespace, &name) else {
@@ -221,7 +234,8 @@ fn finish(logs: &mut Logs<'_>, (release, own): (Id, &StoredRelease), is_complete
     let earlier = Vec::from_iter(earlier.map(|(id, _)| id));
     let held = earlier.iter().flat_map(|id| logs.catalog.schedules.declared_by(*id));
     let omitted = Vec::from_iter(held.take(limits::OMITTED_PER_STEP_MAX));
-    let (mut paused, more) = (0, omitted.len() == limits::OMITTED_PER_STEP_MAX);
+    let mut paused = 0;
+    let more = omitted.len() == limits::OMITTED_PER_STEP_MAX;
     for id in omitted {
         // What an operator has paused or replaced stays as it is.
         let Some(stored) = logs.catalog.schedules.get(id) else { continue };

@@ -39,7 +39,8 @@ fn respond(
     content: &[u8],
     emit: EffectSink<'_>,
 ) -> Result<Option<Response>, RequestError> {
-    let (namespace, principal) = (context.namespace(), context.principal());
+    let namespace = context.namespace();
+    let principal = context.principal();
     if context.is_stale && command.expires() {
         return Err(ErrorCode::NoLeader.into());
     }

@@ -46,7 +46,8 @@ fn restart(stored: &mut StoredSchedule, now: Timestamp) {
 
 /// The id of a schedule that the actor may change.
 pub(super) fn changeable(logs: &Logs<'_>, context: CommandContext<'_>, name: &Name) -> Result<Id, ErrorCode> {
-    let (caller, grants) = (context.principal(), logs.catalog.access.grants_of_actor(&context.acting.actor));
+    let caller = context.principal();
+    let grants = logs.catalog.access.grants_of_actor(&context.acting.actor);
     match logs.catalog.schedules.find(context.namespace(), name) {
         Some((id, stored)) if stored.may_change(caller, &grants) => Ok(id),
         Some((_, stored)) if stored.is_visible(caller, &grants) => Err(ErrorCode::NotOwner),
@@ -133,7 +134,9 @@ pub(super) fn replace(
     id: Id,
     schedule: Schedule,
 ) -> Result<(), ErrorCode> {
-    let (owner, now, bytes) = (context.account().1, logs.catalog.utc, schedule_bytes(&schedule));
+    let owner = context.account().1;
+    let now = logs.catalog.utc;
+    let bytes = schedule_bytes(&schedule);
     let charged =
         logs.catalog.schedules.get(id).filter(|it| it.owner == owner).map_or(0, |it| schedule_bytes(&it.schedule));
     if bytes > charged {
@@ -143,7 +146,9 @@ pub(super) fn replace(
         if stored.schedule.timing != schedule.timing {
             restart(stored, now);
         }
-        (stored.owner, stored.schedule, stored.due) = (owner, schedule, AT_ONCE.filter(|_| !stored.status.paused));
+        stored.owner = owner;
+        stored.schedule = schedule;
+        stored.due = AT_ONCE.filter(|_| !stored.status.paused);
     });
     Ok(())
 }
@@ -168,7 +173,9 @@ pub(super) fn set_paused(logs: &mut Logs<'_>, id: Id, paused: bool) {
     {
         revise(logs, id, |stored| {
             restart(stored, now);
-            (stored.status.paused, stored.status.omitted_by, stored.due) = (paused, None, AT_ONCE.filter(|_| !paused));
+            stored.status.paused = paused;
+            stored.status.omitted_by = None;
+            stored.due = AT_ONCE.filter(|_| !paused);
         });
     }
 }
@@ -213,7 +220,8 @@ pub(super) fn advance(
     step: ScheduleStep,
     emit: EffectSink<'_>,
 ) -> io::Result<()> {
-    let (id, now) = (step.schedule, logs.catalog.utc);
+    let id = step.schedule;
+    let now = logs.catalog.utc;
     let Some(stored) = logs.catalog.schedules.get(id).filter(|it| it.revision == step.revision && it.due.is_some())
     else {
         return Ok(());
@@ -226,9 +234,11 @@ pub(super) fn advance(
         return Ok(());
     }
     revise(logs, id, |stored| {
-        (stored.due, stored.status.blocked) = (step.next, None);
+        stored.due = step.next;
+        stored.status.blocked = None;
         if let Some((count, last)) = step.missed {
-            (stored.status.missed, stored.status.handled_up_to) = (stored.status.missed.saturating_add(count), last);
+            stored.status.missed = stored.status.missed.saturating_add(count);
+            stored.status.handled_up_to = last;
         }
     });
     for at in step.occurrences {
@@ -250,7 +260,10 @@ pub(super) fn advance(
                 Err(NotSent::Busy) => (None, 0),
                 Err(NotSent::Read(error)) => return Err(error),
             };
-        update(logs, id, |stored| (stored.due, stored.status.blocked) = (Some(now.plus_ms(wait_ms)), blocked));
+        update(logs, id, |stored| {
+            stored.due = Some(now.plus_ms(wait_ms));
+            stored.status.blocked = blocked;
+        });
         break;
     }
     Ok(())
@@ -302,7 +315,8 @@ fn store_occurrence(
         return Err(SendRejection::PermissionDenied.into());
     }
     let Schedule { to, priority, ttl_ms, .. } = &stored.schedule;
-    let (to, contents) = (to.clone(), stored.schedule.content_at(&stored.name, at));
+    let to = to.clone();
+    let contents = stored.schedule.content_at(&stored.name, at);
     let context = CommandContext { acting: &acting, ..context };
     let send = Outgoing {
         context,
@@ -319,6 +333,9 @@ fn store_occurrence(
     budget::admit(logs, &send, &mut routed, 0)?;
     fanout::store(logs, &send, &routed[0].1, emit)?;
     logs.issue_due_receipts(emit);
-    update(logs, id, |stored| (stored.status.sent, stored.status.last) = (send.sequence.0, Some((at, context.id))));
+    update(logs, id, |stored| {
+        stored.status.sent = send.sequence.0;
+        stored.status.last = Some((at, context.id));
+    });
     Ok(())
 }

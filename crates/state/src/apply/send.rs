@@ -53,7 +53,8 @@ impl<'a> Messages<'a> {
             let options = options.as_deref().filter(|options| **options != SendOptions::default());
             let mut rest = Self { to, options, keys, sizes, contents };
             let group = rest.split_to(*count as usize);
-            (sizes, contents) = (rest.sizes, rest.contents);
+            sizes = rest.sizes;
+            contents = rest.contents;
             group
         })
     }
@@ -69,7 +70,9 @@ impl<'a> Messages<'a> {
         let (contents, later_contents) = self.contents.split_at(sizes.iter().sum::<u32>() as usize);
         let (keys, later_keys) = self.keys.split_at(count.min(self.keys.len()));
         let first = Self { keys, sizes, contents, ..*self };
-        (self.keys, self.sizes, self.contents) = (later_keys, later_sizes, later_contents);
+        self.keys = later_keys;
+        self.sizes = later_sizes;
+        self.contents = later_contents;
         first
     }
 
@@ -89,7 +92,8 @@ impl<'a> Messages<'a> {
             to => xxh3_64_with_seed(&frame::encode(to), 4),
         };
         let shared = to ^ self.options.map_or(0, |options| xxh3_64_with_seed(&frame::encode(options), 5));
-        let (mut keys, mut rest) = (self.keys.iter(), self.contents);
+        let mut keys = self.keys.iter();
+        let mut rest = self.contents;
         self.sizes.iter().map(move |size| {
             let content;
             (content, rest) = rest.split_at(*size as usize);
@@ -122,7 +126,8 @@ impl<'a> Messages<'a> {
 
     /// Whether either all or none of the messages have QoS 0.
     fn have_one_qos(&self) -> bool {
-        let (first, mut rest) = (is_at_most_once(self.contents), self.contents);
+        let first = is_at_most_once(self.contents);
+        let mut rest = self.contents;
         self.sizes.iter().all(|size| rest.split_off(..*size as usize).is_some_and(|it| is_at_most_once(it) == first))
     }
 }
@@ -183,7 +188,8 @@ pub(super) fn send<'a>(
 /// Whether `producer` has stored the outcome of every send in `command`, for the same message.
 pub(crate) fn is_resend(producer: &Producer, command: &Command<'_>, contents: &[u8]) -> bool {
     command.single_sends(contents).into_iter().all(|SingleSend { sequence, to, mut options, content }| {
-        let (key, sizes) = (options.idempotency_key.take().map(KeyHash), &[content.len() as u32]);
+        let key = options.idempotency_key.take().map(KeyHash);
+        let sizes = &[content.len() as u32];
         let options = Some(&options).filter(|options| **options != SendOptions::default());
         let digest = Messages { to: &to, options, keys: key.as_slice(), sizes, contents: content }.digests().next();
         matches!(producer.check_sequence(sequence, digest, 0), SequenceCheck::Resolved(Ok(_)))
@@ -213,7 +219,8 @@ pub(super) fn deny_sends(
 
 /// Fails `count` sends of a producer that is not open.
 fn report_closed(context: CommandContext<'_>, (producer, first, _): Numbering, count: u64, emit: EffectSink<'_>) {
-    let (origin, principal) = (context.origin, context.principal());
+    let origin = context.origin;
+    let principal = context.principal();
     for sequence in (0..count).map(|index| Sequence(first.0.saturating_add(index))) {
         let result = Err(SendFailure::ProducerClosed);
         emit(Effect::Sent { origin, principal, producer, sequence, count: 1, result, duplicate: false });
@@ -260,8 +267,8 @@ impl<'a> Sending<'a> {
 
     /// Deduplicates the next send by its sequence. Reports its result unless it is new.
     fn is_new(&self, logs: &mut Logs<'_>, digest: Option<u64>, emit: EffectSink<'_>) -> bool {
-        let (producer, max_in_flight) =
-            (logs.catalog.producers.get(self.producer_key), logs.catalog.quotas.producer_max_in_flight);
+        let producer = logs.catalog.producers.get(self.producer_key);
+        let max_in_flight = logs.catalog.quotas.producer_max_in_flight;
         let SequenceCheck::Resolved(result) = producer.check_sequence(self.sequence, digest, max_in_flight) else {
             return true;
         };
@@ -274,7 +281,8 @@ impl<'a> Sending<'a> {
     /// The key of the inbox or queue that direct messages are for.
     #[inline]
     fn recipient(&self, logs: &Logs<'_>, to: &Target<'_>) -> Result<u32, SendRejection> {
-        let (destinations, namespace) = (&logs.catalog.destinations, self.context.namespace());
+        let destinations = &logs.catalog.destinations;
+        let namespace = self.context.namespace();
         match to {
             Target::Queue(name) => logs.catalog.usable_queue(namespace, name).ok_or(SendRejection::NoSuchQueue),
             Target::Client(name) => destinations.key_of(namespace, name).ok_or(SendRejection::NoSuchClient),
@@ -292,7 +300,9 @@ impl<'a> Sending<'a> {
             return Ok(0);
         }
         let Ok(recipient) = self.recipient(logs, messages.to) else { return Ok(0) };
-        let (count, bytes, keys) = (messages.len() as u64, messages.contents.len() as u64, messages.keys.len() as u64);
+        let count = messages.len() as u64;
+        let bytes = messages.contents.len() as u64;
+        let keys = messages.keys.len() as u64;
         if !logs.catalog.has_capacity(recipient, bytes, count - 1)
             || (keys > 0 && keys > logs.keys_left(self.sender))
             || !budget::take_headroom(
@@ -306,7 +316,8 @@ impl<'a> Sending<'a> {
         if keys == 0 {
             return self.append(logs, recipient, messages, messages.digests()).map(|()| messages.len());
         }
-        let (scope, mut digests) = (messages.key_scope(), Vec::with_capacity(messages.len()));
+        let scope = messages.key_scope();
+        let mut digests = Vec::with_capacity(messages.len());
         let offsets = logs.catalog.destinations.get(recipient).inbox.end() + 1..;
         let places = offsets.zip(self.context.id.0..);
         for ((key, digest), (offset, message)) in messages.keys.iter().zip(messages.digests()).zip(places) {
@@ -332,7 +343,9 @@ impl<'a> Sending<'a> {
         messages: Messages<'a>,
         digests: impl Iterator<Item = u64>,
     ) -> io::Result<()> {
-        let (id, count, bytes) = (self.context.id, messages.len() as u32, messages.contents.len() as u64);
+        let id = self.context.id;
+        let count = messages.len() as u32;
+        let bytes = messages.contents.len() as u64;
         let next_offset = Offset(logs.catalog.destinations.get(recipient).inbox.end() + 1);
         let first = SendAck::new(SendOutcome::Accepted(next_offset), id);
         let digest = logs.catalog.producers.get_mut(self.producer_key).push_run(digests, first);
@@ -403,8 +416,10 @@ impl<'a> Sending<'a> {
         if units_left == 0 {
             return 1;
         }
-        let (run, count) = (self.outgoing(messages, 0), messages.len() as u64);
-        let (bytes, cost) = (run.bytes(), counted_bytes(count, run.bytes()));
+        let run = self.outgoing(messages, 0);
+        let count = messages.len() as u64;
+        let bytes = run.bytes();
+        let cost = counted_bytes(count, run.bytes());
         // The run is routed again to store it, so this lookup does not count against the budget.
         let counted = (logs.work.lookups, logs.work.sending);
         let route = fanout::route(logs, &run, &Claims::default());
@@ -503,7 +518,8 @@ impl<'a> Sending<'a> {
     /// Admits one direct message that is near a limit, and drops older ones for it if that is the recipient's policy.
     /// Returns the recipient's key.
     fn make_room(&self, logs: &mut Logs<'_>, message: Messages<'a>, emit: EffectSink<'_>) -> Result<u32, NotSent> {
-        let (recipient, bytes) = (self.recipient(logs, message.to)?, message.contents.len() as u64);
+        let recipient = self.recipient(logs, message.to)?;
+        let bytes = message.contents.len() as u64;
         if logs.catalog.is_full(recipient, bytes, 0) {
             let is_queue = matches!(message.to, Target::Queue(_));
             return Err(if is_queue { SendRejection::QueueFull } else { SendRejection::InboxFull }.into());
@@ -587,8 +603,11 @@ impl<'a> Sending<'a> {
             return;
         }
         logs.catalog.count_sent(self.sender, count);
-        let (origin, principal, producer) = (self.context.origin, self.context.principal(), self.producer);
-        let (sequence, outcomes) = (Sequence(self.sequence.0 - count), std::mem::take(&mut self.accepted));
+        let origin = self.context.origin;
+        let principal = self.context.principal();
+        let producer = self.producer;
+        let sequence = Sequence(self.sequence.0 - count);
+        let outcomes = std::mem::take(&mut self.accepted);
         emit(match outcomes[..] {
             [OutcomeRun { first, count }] => {
                 Effect::Sent { origin, principal, producer, sequence, count, result: Ok(first), duplicate: false }

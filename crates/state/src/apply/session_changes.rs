@@ -77,7 +77,8 @@ fn change_session(
     change: SessionChange,
     emit: EffectSink<'_>,
 ) -> Result<Copied, RequestError> {
-    let (end, reader) = (logs.catalog.destinations.get(key).inbox.end(), (key, &context.acting.actor));
+    let end = logs.catalog.destinations.get(key).inbox.end();
+    let reader = (key, &context.acting.actor);
     let floor = logs.catalog.destinations.get(key).inbox.ack_floor();
     let before = match &change {
         SessionChange::Subscribe { source, .. } | SessionChange::Unsubscribe(source) => Some(Superseded {
@@ -141,7 +142,8 @@ fn change_session(
             return Ok(Copied::default());
         }
     };
-    let (first, last) = (Offset(end + 1), Offset(logs.catalog.destinations.get(key).inbox.end()));
+    let first = Offset(end + 1);
+    let last = Offset(logs.catalog.destinations.get(key).inbox.end());
     let copies = (may_copy && first <= last).then_some(Copies { first, last, source });
     session.copies.extend(copies.clone());
     let superseded =
@@ -161,7 +163,8 @@ fn record_replay(logs: &Logs<'_>, session: &mut StoredSession, filter: &Name, ne
 
 /// Spends the budget for examining `items` of a session, each for `units`.
 fn admit_scan(logs: &mut Logs<'_>, namespace: NamespaceId, items: usize, units: u64) -> Result<(), ErrorCode> {
-    let (turn, total) = ((Task::Subscribe, namespace), items as u64 * units);
+    let turn = (Task::Subscribe, namespace);
+    let total = items as u64 * units;
     if !logs.budget.is_shared() {
         logs.work.lookups += items;
     } else if total < SHORT_SCAN_UNITS || logs.budget.allows(turn) {
@@ -200,7 +203,8 @@ fn subscribe_session(
     source: &Source,
     subscription: SessionSubscription,
 ) -> Result<(), RequestError> {
-    let (namespace, previous) = (context.namespace(), session.subscriptions.get(source).copied());
+    let namespace = context.namespace();
+    let previous = session.subscriptions.get(source).copied();
     if previous.is_none() && session.subscriptions.len() >= SESSION_SUBSCRIPTIONS_MAX {
         return Err(ErrorCode::TooManySubscriptions { limit: SESSION_SUBSCRIPTIONS_MAX as u64 }.into());
     }

@@ -38,7 +38,8 @@ pub(super) fn open_session(
     new: NewSession<'_>,
     emit: EffectSink<'_>,
 ) -> Result<Attached, RequestError> {
-    let (name, server) = (checked_name(attach.name)?, checked_name(attach.transport.server().unwrap_or_default())?);
+    let name = checked_name(attach.name)?;
+    let server = checked_name(attach.transport.server().unwrap_or_default())?;
     let existing = logs.catalog.destinations.key_of(context.namespace(), &name);
     attachment.admit(attach, Epoch(logs.catalog.latest_connection(existing).0), None)?;
     check_opening(logs, context, &name, existing)?;
@@ -61,7 +62,9 @@ pub(super) fn open_session(
     let producer = logs.catalog.add_producer(context, request_id, key);
 
     let resumed = logs.catalog.take_session(key);
-    let (is_resumed, epoch, acked) = (resumed.is_some(), attached.link.epoch, attached.acked);
+    let is_resumed = resumed.is_some();
+    let epoch = attached.link.epoch;
+    let acked = attached.acked;
     let mut session =
         resumed.unwrap_or_else(|| Box::new(StoredSession::new(context.principal(), found.is_none(), epoch)));
     session.is_reserved = is_reserved;
@@ -71,7 +74,9 @@ pub(super) fn open_session(
     if let Some(row) = wills::delayed_will(logs, key, &session) {
         logs.cancel(row[0], (row[1], row[1]), ReleaseReason::Cancelled, &mut 1, emit)?;
     }
-    (session.producer, session.link, session.expiry_ms) = (context.id, SessionLink::Connected(epoch), new.expiry_ms);
+    session.producer = context.id;
+    session.link = SessionLink::Connected(epoch);
+    session.expiry_ms = new.expiry_ms;
     session.will = new.will.map(|will| wills::store_will(logs, context, (key, producer), will, new.content));
     session.forget_up_to(acked);
     let state = SessionState {

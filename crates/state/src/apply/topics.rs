@@ -114,7 +114,8 @@ pub(super) fn place_cursor(
     emit: EffectSink<'_>,
 ) -> Result<Attached, RequestError> {
     let opens = consumer.is_some();
-    let (id, log) = (logs.catalog.destinations.get(key).id, logs.catalog.destinations.get(key).log_id());
+    let id = logs.catalog.destinations.get(key).id;
+    let log = logs.catalog.destinations.get(key).log_id();
     let position = match logs.catalog.cursors.get(log, name) {
         Some(cursor) if opens => cursor.position,
         None if logs.catalog.cursors.count >= CURSORS_MAX => {
@@ -127,8 +128,10 @@ pub(super) fn place_cursor(
         logs.catalog.check_new(context.acting, Resource::Cursors, OBJECT_COST_BYTES)?;
     }
     let cursor = logs.catalog.cursors.entry(log, name);
-    (cursor.position, cursor.epoch, cursor.consumer, cursor.last_seen) =
-        (position, context.id.0, consumer, logs.catalog.time);
+    cursor.position = position;
+    cursor.epoch = context.id.0;
+    cursor.consumer = consumer;
+    cursor.last_seen = logs.catalog.time;
     cursor.owner = cursor.owner.or(context.acting.as_owner().filter(|_| opens));
     cursor.account = cursor.owner.unwrap_or(if is_new { context.principal() } else { cursor.account });
     logs.catalog.changes.touch(DirtyKey::Cursor(log, name.clone()));

@@ -40,7 +40,8 @@ pub(super) fn store_will(
     fanout::store_run(logs, &send, &[], 1, 0);
     logs.catalog.watch_will(context, &will.topic, send.digest);
     let labels = labels_of(send.sizes, contents).pop().unwrap_or_default();
-    let (bytes, is_at_most_once) = (send.bytes() as u32, is_at_most_once(contents));
+    let bytes = send.bytes() as u32;
+    let is_at_most_once = is_at_most_once(contents);
     Box::new(StoredWill { will, labels, message: context.id, bytes, is_at_most_once, due: None })
 }
 
@@ -58,17 +59,22 @@ pub(super) fn schedule_will(
     stored: &mut StoredWill,
     due: Time,
 ) -> io::Result<()> {
-    let (client, span, deadline) =
-        (logs.catalog.destinations.get(key), Span::single(stored.message), Deadline::elapsed(due));
+    let client = logs.catalog.destinations.get(key);
+    let span = Span::single(stored.message);
+    let deadline = Deadline::elapsed(due);
     let Will { topic, last_value, ttl_ms, .. } = &stored.will;
     let to = DelayedTo::publish(client.namespace, client.log_id(), Some(topic), *last_value);
-    let (timestamp, due_at) = (logs.catalog.utc, deadline.to_utc(logs.catalog.stamp()));
+    let timestamp = logs.catalog.utc;
+    let due_at = deadline.to_utc(logs.catalog.stamp());
     let run = logs.index.runs.get_mut(span.run)?;
     let extra = run.extra.as_mut().map(Arc::make_mut).ok_or_else(|| inconsistent("a will has no topic"))?;
-    (extra.due, extra.expires_at) = (Some(due_at), (*ttl_ms > 0).then(|| deadline.plus_ms(*ttl_ms)));
-    (run.timestamp, stored.due) = (timestamp, Some(due));
+    extra.due = Some(due_at);
+    extra.expires_at = (*ttl_ms > 0).then(|| deadline.plus_ms(*ttl_ms));
+    run.timestamp = timestamp;
+    stored.due = Some(due);
     let StoredWill { labels, is_at_most_once, .. } = *stored;
-    let (owner, listed_in) = (Some(owner), to.namespace().and_then(|namespace| logs.timer_list(namespace)));
+    let owner = Some(owner);
+    let listed_in = to.namespace().and_then(|namespace| logs.timer_list(namespace));
     let delayed = Delayed {
         to,
         span,
@@ -113,7 +119,8 @@ pub(super) fn disconnect_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink
         if let Some(producer) = logs.catalog.producers.key(logs.catalog.id_base.apply(session.producer)) {
             logs.close_producer(producer, emit);
         }
-        let (now, expiry_ms) = (logs.catalog.time, session.expiry_ms);
+        let now = logs.catalog.time;
+        let expiry_ms = session.expiry_ms;
         let after = |millis: u64| Time(now.0.saturating_add(millis));
         if let Some(stored) = &mut session.will {
             let delay_ms = stored.will.delay_ms.min(expiry_ms.unwrap_or(u64::MAX));

@@ -62,7 +62,8 @@ impl Attachment {
 
     /// Moves the consumer to the connection of a copy that has resumed it.
     pub fn resume(&mut self, copy: Self) {
-        (self.server, self.connection) = (copy.server, copy.connection);
+        self.server = copy.server;
+        self.connection = copy.connection;
     }
 
     /// Whether messages can reach the consumer now.

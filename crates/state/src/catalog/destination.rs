@@ -242,7 +242,8 @@ impl Destination {
 
     /// The highest offset up to which it has no message, in its log or its tier.
     pub fn floor(&self) -> u64 {
-        let (tier, floor) = (self.tier(), self.inbox.log.floor());
+        let tier = self.tier();
+        let floor = self.inbox.log.floor();
         if tier.messages > 0 { tier.floor.min(floor) } else { floor }
     }
 
@@ -267,7 +268,8 @@ impl Destination {
             return Ok(Some(NextMessage { offset: first.max(from), run_end: run.last(), entered_at, visible_since }));
         }
         let Some(found) = self.inbox.log.first(&index.spans, from, u64::MAX)? else { return Ok(None) };
-        let (entered_at, visible_since) = (self.entered_at(index, &found)?, index.run_of(&found)?.visible_since());
+        let entered_at = self.entered_at(index, &found)?;
+        let visible_since = index.run_of(&found)?.visible_since();
         Ok(Some(NextMessage { offset: found.first, run_end: found.last(), entered_at, visible_since }))
     }
 
@@ -325,7 +327,8 @@ impl Destination {
     /// Finds where the messages from `instant` on begin, by binary search. If UTC was stepped back over `instant`, there
     /// are two such places, and it finds one of them.
     fn last_offset_before(&self, index: &Index, instant: Timestamp) -> io::Result<u64> {
-        let (mut low, mut high) = (self.floor(), self.inbox.end());
+        let mut low = self.floor();
+        let mut high = self.inbox.end();
         while low < high {
             let middle = low + (high - low) / 2;
             match self.first_after(index, middle)? {

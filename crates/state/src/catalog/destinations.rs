@@ -283,8 +283,11 @@ impl Destinations {
 
     /// Adds a destination. Its name must be unused among those of its role in its namespace.
     pub fn insert(&mut self, destination: Destination) -> u32 {
-        let (id, role, name) = (destination.id, destination.role, destination.name.clone());
-        let (key, account) = (self.destinations.vacant_key() as u32, destination.account);
+        let id = destination.id;
+        let role = destination.role;
+        let name = destination.name.clone();
+        let key = self.destinations.vacant_key() as u32;
+        let account = destination.account;
         let names = self.names.entry(destination.namespace).or_default();
         if role.is_inbox() {
             self.by_server.entry(destination.assigned_server.clone()).or_default().insert(id);

@@ -102,7 +102,9 @@ pub(crate) struct Catalog {
 
 impl Catalog {
     pub(crate) fn set_stamp(&mut self, stamp: Stamp) {
-        (self.time, self.utc, self.utc_error_ms) = (stamp.elapsed, stamp.utc, stamp.utc_error_ms);
+        self.time = stamp.elapsed;
+        self.utc = stamp.utc;
+        self.utc_error_ms = stamp.utc_error_ms;
     }
 
     /// Marks a destination dirty for the next checkpoint.

@@ -116,7 +116,8 @@ impl Servers {
         }
         // If a name appears twice, the later replica wins.
         for (replica_id, name, address) in members {
-            (self.dirty, self.changes) = (true, self.changes + 1);
+            self.dirty = true;
+            self.changes += 1;
             let entry = Some(ServerEntry { address, replica_id: Some(replica_id), drained: false, zone: None });
             self.names.insert(name, ServerHistory { entry, declared_level });
         }
@@ -136,7 +137,8 @@ impl Servers {
         if self.members().count() >= limits::SERVERS_MAX {
             return Err(ErrorCode::TooManyServers { limit: limits::SERVERS_MAX as u64 });
         }
-        (self.dirty, self.changes) = (true, self.changes + 1);
+        self.dirty = true;
+        self.changes += 1;
         let history = self.names.entry(name).or_default();
         history.entry = Some(ServerEntry { address: address.to_owned(), replica_id: None, drained: false, zone: None });
         history.declared_level = FeatureLevel::INITIAL;
@@ -160,7 +162,8 @@ impl Servers {
             return Err(ErrorCode::NoOtherServer { others, drained: drained_others, ready: 0 });
         }
         let Some(history) = self.names.get_mut(name) else { return Ok(()) };
-        (self.dirty, self.changes) = (true, self.changes + 1);
+        self.dirty = true;
+        self.changes += 1;
         self.retired.extend(history.entry.take().and_then(|entry| entry.replica_id));
         Ok(())
     }
@@ -182,7 +185,8 @@ impl Servers {
         if drained && drained_others == others {
             return Err(ErrorCode::NoOtherServer { others, drained: drained_others, ready: 0 });
         }
-        (self.dirty, self.changes) = (true, self.changes + 1);
+        self.dirty = true;
+        self.changes += 1;
         entry.drained = drained;
         Ok(())
     }
@@ -201,7 +205,8 @@ impl Servers {
             Some(existing) if server.replica_id == Some(*existing) => *existing,
             Some(_) => return Err(ErrorCode::DiskRetired),
         };
-        (self.dirty, self.changes) = (true, self.changes + 1);
+        self.dirty = true;
+        self.changes += 1;
         address.clone_into(&mut server.address);
         if server.replica_id != Some(replica_id) {
             self.retired.extend(server.replica_id.replace(replica_id));
@@ -229,12 +234,14 @@ impl Servers {
         let mut members = self.names.values_mut().filter_map(|server| server.entry.as_mut());
         if let Some(member) = members.find(|member| member.replica_id == Some(replica_id)) {
             member.zone = zone;
-            (self.dirty, self.changes) = (true, self.changes + 1);
+            self.dirty = true;
+            self.changes += 1;
         }
     }
 
     pub(crate) fn set_max_voters(&mut self, count: VoterCount) {
-        (self.max_voters, self.changes) = (count, self.changes + 1);
+        self.max_voters = count;
+        self.changes += 1;
     }
 }
 

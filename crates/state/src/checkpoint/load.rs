@@ -89,7 +89,8 @@ pub(crate) struct Loader {
 
 /// Reads the catalog from a checkpoint, and opens its index.
 pub(crate) fn load(store: &SharedStore) -> io::Result<(Catalog, Index)> {
-    let (mut loader, mut loaded) = (Loader::default(), Ok(()));
+    let mut loader = Loader::default();
+    let mut loaded = Ok(());
     store.scan(&[], &records::last_catalog_key(), &mut |key, value| {
         loaded = loader.record(key, value).map(drop);
         if loaded.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -212,7 +213,8 @@ impl Loader {
                 self.consumer(self.checked_id(ids, IdBase(0))?, consumer)?;
             }
             Kind::Cursor => {
-                let (log, name) = (LogId(records::id_at(ids, 0)), Name::new(&String::from_utf8_lossy(&ids[8..]))?);
+                let log = LogId(records::id_at(ids, 0));
+                let name = Name::new(&String::from_utf8_lossy(&ids[8..]))?;
                 let topic = self.catalog.owner_of(log).and_then(|key| self.catalog.destinations.get(key).topic());
                 topic.ok_or(LoadError::Inconsistent("a cursor has no retained topic"))?;
                 *self.catalog.cursors.entry(log, &name) = records::decode_all(value).map_err(bad("cursor"))?;
@@ -285,8 +287,8 @@ impl Loader {
                 self.catalog.schedules.insert(self.checked_id(ids, IdBase(0))?, stored);
             }
             Kind::Routing => {
-                let (id, object) =
-                    (self.checked_id(ids, IdBase(0))?, records::decode_all(value).map_err(bad("routing"))?);
+                let id = self.checked_id(ids, IdBase(0))?;
+                let object = records::decode_all(value).map_err(bad("routing"))?;
                 if !self.catalog.load_routing_object(id, object) {
                     return Err(LoadError::Inconsistent("an exchange or a binding is stored twice, or has a wrong id"));
                 }
@@ -306,8 +308,10 @@ impl Loader {
             Kind::Globals => {
                 let GlobalsRecord { effect_hash, paused_at, turns, unused_from, last_restore } =
                     records::decode_all(value).map_err(bad("globals"))?;
-                (self.catalog.effect_hash, self.catalog.paused_at) = (effect_hash, paused_at);
-                (self.catalog.turns, self.catalog.lifetimes.unused_from) = (turns, unused_from);
+                self.catalog.effect_hash = effect_hash;
+                self.catalog.paused_at = paused_at;
+                self.catalog.turns = turns;
+                self.catalog.lifetimes.unused_from = unused_from;
                 self.catalog.last_restore = last_restore;
             }
             Kind::EndedFilters => {
@@ -461,7 +465,9 @@ impl Loader {
         }
         let mut inbox =
             Inbox::restored(record.epoch, record.consumer, record.redelivered_up_to, record.possibly_seen_up_to);
-        (inbox.log, inbox.usage, inbox.retained) = (Log::new(log), usage, retained);
+        inbox.log = Log::new(log);
+        inbox.usage = usage;
+        inbox.retained = retained;
         let client = Destination {
             id,
             role,
@@ -570,7 +576,8 @@ impl Loader {
 
 /// The object in a valid record, unless it is a destination or is not charged to an account.
 fn charged(kind: Kind, ids: &[u8]) -> Option<Charged> {
-    let (id, name) = (records::id_at(ids, 0), || Name::of_any_kind(std::str::from_utf8(ids.get(8..)?).ok()?).ok());
+    let id = records::id_at(ids, 0);
+    let name = || Name::of_any_kind(std::str::from_utf8(ids.get(8..)?).ok()?).ok();
     let namespace = NamespaceId(id as u32);
     Some(Charged::Record(match kind {
         Kind::Producer => return Some(Charged::Producer(Id(id))),

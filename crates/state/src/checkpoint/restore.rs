@@ -74,7 +74,9 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
             let mut consumer = records::decode_all::<QueueConsumer>(value)?;
             if !consumer.has_ended() {
                 // The first entry returns its messages, without counting an attempt.
-                (consumer.attachment.server, consumer.life, consumer.started) = (None, Life::ENDING, 0);
+                consumer.attachment.server = None;
+                consumer.life = Life::ENDING;
+                consumer.started = 0;
             }
             records::encode(&consumer)
         }
@@ -285,7 +287,8 @@ impl IdRenewal {
     pub fn finish(mut self) -> Vec<Change> {
         if let Some(at) = self.revoked_at {
             self.access.credentials_revoked_at = self.access.credentials_revoked_at.max(at);
-            let (key, head) = (records::key(Kind::Access, &[]), records::encode(&self.access));
+            let key = records::key(Kind::Access, &[]);
+            let head = records::encode(&self.access);
             self.puts.push(Change::Put { key, head, content: Bytes::new() });
         }
         self.removals.append(&mut self.puts);

@@ -256,7 +256,8 @@ impl Verifier {
     /// Checks a record of the [`JobTables`](crate::index::jobs::JobTables).
     fn job_record(&mut self, kind: Kind, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
         let [log, second, third, fourth] = records::ids_of(key).map_err(unreadable)?;
-        let (live, found) = (u64::from(self.is_live(log)), &mut self.found.jobs);
+        let live = u64::from(self.is_live(log));
+        let found = &mut self.found.jobs;
         let (relation, id, count) = match kind {
             Kind::Summaries => {
                 decode::<Summaries>(&mut found.summaries, key, value).map(|_| (Relation::Summaries, log, 1))?
@@ -346,7 +347,8 @@ impl Verifier {
     fn finish(mut self) -> Result<(Catalog, Index), LoadError> {
         let (catalog, stored) = std::mem::take(&mut self.loader).finish()?;
         for client in catalog.destinations.iter() {
-            let (inbox, log) = (&client.inbox, client.inbox.log.id().0);
+            let inbox = &client.inbox;
+            let log = client.inbox.log.id().0;
             self.add(Relation::LogLength, log, inbox.backlog());
             self.add(Relation::LogLength, !log, inbox.usage.replayed);
             self.add(Relation::Letters, log, client.declared().map_or(0, |it| it.waiting_dead_letters));

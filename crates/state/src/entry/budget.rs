@@ -193,7 +193,8 @@ impl EntryBudget {
     /// Counts what other tasks have spent since [`Self::spent`] was `since` against the reserve of the turn that caused it.
     pub fn attribute(&mut self, turn: Turn, since: u64) {
         if self.is_shared {
-            let (units, spent) = (self.spent() - since, self.turns.entry(turn).or_default());
+            let units = self.spent() - since;
+            let spent = self.turns.entry(turn).or_default();
             *spent = spent.saturating_add(units);
         }
     }

@@ -123,7 +123,8 @@ mod tests {
     }
 
     fn rejected(error: ErrorCode) -> Effect {
-        let (origin, principal) = (Origin { replica_id: 1, boot: 1 }, Default::default());
+        let origin = Origin { replica_id: 1, boot: 1 };
+        let principal = Default::default();
         Effect::Responded { origin, principal, request_id: 1, response: Response::Rejected(error) }
     }
 

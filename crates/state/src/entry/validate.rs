@@ -279,8 +279,11 @@ mod tests {
     #[test]
     fn named_recipients_are_limited() {
         let is_valid = |recipients: usize| {
-            let (producer, sequence, confirmed) = (Id(1), Sequence(1), Sequence(0));
-            let (to, options) = (Target::Clients(vec!["b"; recipients]), SendOptions::default());
+            let producer = Id(1);
+            let sequence = Sequence(1);
+            let confirmed = Sequence(0);
+            let to = Target::Clients(vec!["b"; recipients]);
+            let options = SendOptions::default();
             reason(&payload(&Command::SendWithOptions { producer, sequence, confirmed, to, options }, b"x")).is_none()
         };
         assert_eq!(

@@ -183,7 +183,9 @@ impl Index {
             let pending = run.pending.checked_sub(span.count.into());
             run.pending = pending.ok_or_else(|| inconsistent("a run has more copies than it counts"))?;
             let expires_at = run.extra.as_ref().and_then(|extra| extra.expires_at).filter(|_| run.pending == 0);
-            let (message, sent_by, sequence) = (span.run, run.producer, run.sequence);
+            let message = span.run;
+            let sent_by = run.producer;
+            let sequence = run.sequence;
             let Some(progress) = run.tracked_mut() else { return Ok((bytes, expires_at, None)) };
             if let Some(tracked) = progress.as_mut().filter(|_| span.copy == CopyKind::Sent) {
                 reason.into_iter().for_each(|reason| reason.count_in(&mut tracked.outcome));

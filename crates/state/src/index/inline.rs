@@ -99,7 +99,8 @@ impl Inline {
 
     pub(super) fn to_record(&self, id: MessageId) -> InlineRecord<'_> {
         let InlineRun { producer, timestamp, visible_at, ref from, expires_at, priority, origin, .. } = *self.run;
-        let (sequence, content) = (self.sequence(id), self.content());
+        let sequence = self.sequence(id);
+        let content = self.content();
         InlineRecord { producer, sequence, timestamp, visible_at, from, expires_at, priority, content, origin }
     }
 
@@ -107,7 +108,8 @@ impl Inline {
     pub(super) fn from_record(id: MessageId, record: InlineRecord<'_>) -> Option<Self> {
         let InlineRecord { producer, sequence, timestamp, visible_at, from, expires_at, priority, content, origin } =
             record;
-        let (sequence_shift, from) = (sequence.0.wrapping_sub(id.0), Name::of_any_kind(from).ok()?);
+        let sequence_shift = sequence.0.wrapping_sub(id.0);
+        let from = Name::of_any_kind(from).ok()?;
         let bytes = HeldBytes::uncounted(Bytes::copy_from_slice(content));
         let run =
             InlineRun { producer, sequence_shift, timestamp, visible_at, from, expires_at, priority, origin, bytes };

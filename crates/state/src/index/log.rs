@@ -136,7 +136,8 @@ impl Located {
 
     /// The part within `from..=to`, if any.
     pub fn clamp(self, from: u64, to: u64) -> Option<Self> {
-        let (first, last) = (self.first.max(from), self.last().min(to));
+        let first = self.first.max(from);
+        let last = self.last().min(to);
         (first <= last).then(|| Self { first, span: self.span.slice(first - self.first, last - first + 1), ..self })
     }
 
@@ -195,7 +196,8 @@ impl Spans {
             passed.is_taken = true;
             (passed.first..=last).map(move |offset| [log, offset])
         });
-        let (mut new, mut removed) = (new.peekable(), removed.peekable());
+        let mut new = new.peekable();
+        let mut removed = removed.peekable();
         let merged =
             std::iter::from_fn(|| match removed.next_if(|key| new.peek().is_none_or(|(other, _)| key < other)) {
                 Some(key) => Some((key, None)),
@@ -214,12 +216,17 @@ impl Spans {
     /// Removes the stored inline messages without timers at the offsets from `from` on, which must follow the log's floor,
     /// up to `to` or the first other span. Returns their number and the size of their contents.
     fn remove_inline(&mut self, log: LogId, from: u64, to: u64) -> io::Result<(u64, u64)> {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         self.table.discount_stored([log.0, from], [log.0, to], |[_, offset], value| {
             let record =
                 records::decode_all::<(Span, Option<InlineRecord<'_>>)>(value).ok().and_then(|(_, record)| record);
             let len = record.and_then(|record| record.len_without_timer()).filter(|_| offset == from + count);
-            len.inspect(|len| (count, bytes) = (count + 1, bytes + len)).is_some()
+            len.inspect(|len| {
+                count += 1;
+                bytes += len;
+            })
+            .is_some()
         })?;
         if count > 0 {
             self.passed.insert([log.0, from + count - 1], Passed { first: from, is_taken: false });
@@ -383,7 +390,8 @@ impl Log {
 
     /// The first consecutive messages of one run within `from..=to`.
     pub fn first(&self, spans: &Spans, from: u64, to: u64) -> io::Result<Option<Located>> {
-        let (from, to) = (from.max(self.floor + 1), to.min(self.end));
+        let from = from.max(self.floor + 1);
+        let to = to.min(self.end);
         Ok(if from > to { None } else { self.locate(spans, from)?.and_then(|found| found.clamp(from, to)) })
     }
 
@@ -418,7 +426,8 @@ impl Log {
     /// Removes the first messages up to `to` for as long as they are inline, have no timer and have no gaps. Returns their
     /// number and the size of their contents. It has the effect of [`Self::remove_first`] on each, for much less work.
     pub fn remove_inline(&mut self, spans: &mut Spans, to: u64) -> io::Result<(u64, u64)> {
-        let (from, to) = (self.floor + 1, to.min(self.end));
+        let from = self.floor + 1;
+        let to = to.min(self.end);
         let is_stored = from <= to && self.tail.front().is_none_or(|front| front.first > from);
         let (mut count, mut bytes) = if is_stored { spans.remove_inline(self.id, from, to)? } else { (0, 0) };
         while let Some(Located { first, inline: Some(inline), .. }) = self.tail.front()
@@ -426,7 +435,8 @@ impl Log {
             && *first <= to
             && inline.run.expires_at.is_none()
         {
-            (count, bytes) = (count + 1, bytes + u64::from(inline.len()));
+            count += 1;
+            bytes += u64::from(inline.len());
             self.tail.pop_front();
         }
         if count > 0 {
@@ -436,7 +446,8 @@ impl Log {
     }
 
     fn count_removed(&mut self, spans: &Spans, offsets: Range<u64>) -> io::Result<()> {
-        let (counters, last) = (&mut self.counters, offsets.end - 1);
+        let counters = &mut self.counters;
+        let last = offsets.end - 1;
         counters.len = counters
             .len
             .checked_sub(offsets.end - offsets.start)
@@ -473,10 +484,12 @@ impl Log {
         if offset >= self.last_removed {
             return Ok(self.len.saturating_sub(self.end.saturating_sub(offset)));
         }
-        let (mut count, mut from) = (0, 0);
+        let mut count = 0;
+        let mut from = 0;
         for _ in 0..COUNTED_SPANS_MAX {
             let Some(found) = self.first(spans, from, offset)? else { break };
-            (count, from) = (count + found.count(), found.last() + 1);
+            count += found.count();
+            from = found.last() + 1;
         }
         Ok(count)
     }
@@ -486,13 +499,15 @@ impl Log {
         if n >= self.len {
             return Ok(self.end);
         }
-        let (mut left, mut passed) = (n, self.floor);
+        let mut left = n;
+        let mut passed = self.floor;
         while passed < self.last_removed
             && left > 0
             && let Some(found) = self.first(spans, passed + 1, self.end)?
         {
             let taken = found.count().min(left);
-            (left, passed) = (left - taken, found.first + taken - 1);
+            left -= taken;
+            passed = found.first + taken - 1;
         }
         Ok(passed + left)
     }
@@ -515,7 +530,9 @@ mod tests {
     proptest! {
            #[test]
            fn behaves_like_a_map_of_offsets(steps in prop::collection::vec((any::<bool>(), 0..40u64, 1..9u16), 0..40)) {
-               let (mut log, mut spans, mut map) = (Log::new(LogCounters::new(LogId(7))), Spans::default(), BTreeMap::new());
+               let mut log = Log::new(LogCounters::new(LogId(7)));
+               let mut spans = Spans::default();
+               let mut map = BTreeMap::new();
                for (step, (append, from, count)) in (0..).zip(steps) {
                    if append {
                        let span = Span { count, ..Span::single(Id(step * 100)) };
@@ -545,7 +562,8 @@ mod tests {
 
     #[test]
     fn lost_span_is_an_error_and_not_a_gap() {
-        let (mut log, mut spans) = (Log::new(LogCounters::new(LogId(7))), Spans::default());
+        let mut log = Log::new(LogCounters::new(LogId(7)));
+        let mut spans = Spans::default();
         for run in 1..=3 {
             log.append(Span::single(Id(run)), None);
         }

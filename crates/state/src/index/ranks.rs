@@ -56,7 +56,8 @@ impl Ranks {
             return Ok(());
         }
         for level in 0..RANK_LEVELS {
-            let (mut offsets, width) = (messages.offsets(), slot_width(level));
+            let mut offsets = messages.offsets();
+            let width = slot_width(level);
             while !offsets.is_empty() {
                 let (row, slot) = slot_of(log, level, offsets.start);
                 let count = (offsets.end - offsets.start).min(width - offsets.start % width);
@@ -98,7 +99,8 @@ impl Ranks {
         let top = RANK_LEVELS - 1;
         let [mut root, last_root] = [offset, log.end()].map(|offset| slot_of(log.id(), top, offset).0);
         while let Some((next, node)) = self.first([root[0], top, root[2] + 1], last_root)? {
-            (root, count) = (next, count.saturating_add(node.count_from(top, 0)));
+            root = next;
+            count = count.saturating_add(node.count_from(top, 0));
         }
         Ok(count)
     }

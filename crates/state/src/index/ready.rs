@@ -155,7 +155,9 @@ mod tests {
     proptest! {
         #[test]
         fn behaves_like_a_set_of_offsets(steps in prop::collection::vec((1..30u64, 1..6u64), 0..60)) {
-            let (mut own, mut table, mut model) = (ReadyTail::default(), ReadyRanges::default(), BTreeSet::new());
+            let mut own = ReadyTail::default();
+            let mut table = ReadyRanges::default();
+            let mut model = BTreeSet::new();
             let mut set = ReadySet { own: &mut own, table: &mut table, prefix: [7, 0] };
             for (start, count) in steps {
                 let is_present = model.contains(&start);

@@ -68,7 +68,8 @@ impl EndedJob {
     }
 
     pub fn counted_bytes(&self) -> u64 {
-        let (error, result) = (self.error.as_deref().map_or(0, str::len), self.result.as_ref().map_or(0, Bytes::len));
+        let error = self.error.as_deref().map_or(0, str::len);
+        let result = self.result.as_ref().map_or(0, Bytes::len);
         JOB_RECORD_COST_BYTES + (error + result) as u64
     }
 }

@@ -183,7 +183,8 @@ impl RunStore {
 
     /// The summary that a flush would return now.
     pub fn summary(&self) -> Summary {
-        let (mut summary, mut scratch) = (self.table.summary(), Vec::new());
+        let mut summary = self.table.summary();
+        let mut scratch = Vec::new();
         let held = self.entries.values().flat_map(|entry| &entry.runs);
         for (id, run) in held.filter_map(|held| Some((held.id, held.run.as_ref()?))) {
             summary.rows += 1;
@@ -209,7 +210,9 @@ impl RunStore {
             out.push(Change::Put { key: content_key(*id), head: Vec::new(), content: content.clone() });
             *is_taken = true;
         }
-        (self.new_runs, self.removals_taken, self.taken_up_to) = (0, self.removed.len(), applied);
+        self.new_runs = 0;
+        self.removals_taken = self.removed.len();
+        self.taken_up_to = applied;
         self.table.take_changes(out)
     }
 
@@ -259,7 +262,8 @@ mod tests {
 
     #[test]
     fn entry_is_held_until_its_last_run_is_removed() {
-        let (mut runs, entry) = (RunStore::default(), Bytes::from_static(b"0123456789"));
+        let mut runs = RunStore::default();
+        let entry = Bytes::from_static(b"0123456789");
         insert(&mut runs, Id::at(1, 0), &entry, 2..5);
         insert(&mut runs, Id::at(1, 3), &entry, 6..10);
         runs.remove(Id::at(1, 0)).unwrap();
@@ -273,7 +277,8 @@ mod tests {
 
     #[test]
     fn run_removed_during_a_flush_is_removed_by_the_next() {
-        let (mut runs, entry) = (RunStore::default(), Bytes::from_static(b"x"));
+        let mut runs = RunStore::default();
+        let entry = Bytes::from_static(b"x");
         insert(&mut runs, Id::at(1, 0), &entry, 0..1);
         runs.take_changes(1, &mut Vec::new());
         runs.remove(Id::at(1, 0)).unwrap();

@@ -56,7 +56,8 @@ impl Summaries {
             return Vec::new();
         }
         let row = |_| {
-            let (mut row, mut arguments) = (Self::default(), Vec::new());
+            let mut row = Self::default();
+            let mut arguments = Vec::new();
             for (task, payload) in jobs.by_ref().take(SUMMARIES_PER_ROW) {
                 let task = task.and_then(|task| row.add_task(task));
                 arguments.extend_from_slice(start_of(payload, ARGUMENTS_BYTES_MAX));

@@ -149,7 +149,8 @@ impl<const N: usize, V: Row> Table<N, V> {
     pub fn insert(&mut self, key: [u64; N], value: V) {
         let changed =
             self.changed.entry(key).or_insert(Changed { value: None, counted: 0, may_be_stored: false, taken: false });
-        (changed.value, changed.taken) = (Some(value), false);
+        changed.value = Some(value);
+        changed.taken = false;
         self.order.extend(V::ORDERED.then_some(key));
         self.summary.rows = self.summary.rows.saturating_add(1);
         self.in_memory += 1;
@@ -244,9 +245,11 @@ impl<const N: usize, V: Row> Table<N, V> {
     fn first_stored(&self, from: [u64; N], to: [u64; N]) -> io::Result<Option<([u64; N], V)>> {
         let written = self.written[self.written.partition_point(|(key, _)| *key < from)..].iter();
         let written = written.take_while(|(key, _)| *key <= to).find(|(key, _)| !self.changed.contains_key(key));
-        let (to, mut gaps) =
-            (written.map_or(to, |(key, _)| *key), self.gaps.lock().unwrap_or_else(PoisonError::into_inner));
-        let (mut stored, mut passed, mut last_passed) = (Ok(None), 0, from);
+        let to = written.map_or(to, |(key, _)| *key);
+        let mut gaps = self.gaps.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stored = Ok(None);
+        let mut passed = 0;
+        let mut last_passed = from;
         let mut resume_at = Some(gaps.get(&from).map_or(from, |gap| gap.end));
         while let Some(start) = resume_at.take().filter(|start| *start <= to) {
             self.store.scan(&RowKey::new(V::KIND, start), &RowKey::new(V::KIND, to), &mut |key, value| {
@@ -254,7 +257,9 @@ impl<const N: usize, V: Row> Table<N, V> {
                     if !self.changed.contains_key(&key) {
                         return Ok(Some((key, records::decode_all(value)?)));
                     }
-                    (passed, last_passed, resume_at) = (passed + 1, key, gaps.get(&key).map(|gap| gap.end));
+                    passed += 1;
+                    last_passed = key;
+                    resume_at = gaps.get(&key).map(|gap| gap.end);
                     Ok(None)
                 });
                 match (&stored, resume_at) {
@@ -326,7 +331,8 @@ impl<const N: usize, V: Row> Table<N, V> {
         }
         let mut rows: Vec<_> = self.changed.iter_mut().map(|(key, changed)| (*key, changed)).collect();
         rows.sort_unstable_by_key(|(key, _)| *key);
-        let (mut rows, mut others) = (rows.into_iter().peekable(), others.peekable());
+        let mut rows = rows.into_iter().peekable();
+        let mut others = others.peekable();
         let mut put = |key, value: Option<&V>| {
             let key = RowKey::new(V::KIND, key);
             let encoded =
@@ -341,7 +347,9 @@ impl<const N: usize, V: Row> Table<N, V> {
             } else if let Some((key, changed)) = rows.next() {
                 let hash = put(key, changed.value.as_ref());
                 self.summary.checksum = self.summary.checksum.wrapping_sub(changed.counted).wrapping_add(hash);
-                (changed.counted, changed.may_be_stored, changed.taken) = (hash, true, true);
+                changed.counted = hash;
+                changed.may_be_stored = true;
+                changed.taken = true;
             } else {
                 return self.summary;
             }
@@ -354,8 +362,10 @@ impl<const N: usize, V: Row> Table<N, V> {
         self.changed.shrink_to_fit();
         self.written = Vec::new();
         let present = || self.changed.iter().filter(|(_, changed)| changed.value.is_some()).map(|(key, _)| *key);
-        (self.in_memory, self.order) = (present().count() as u64, present().filter(|_| V::ORDERED).collect());
-        (self.stored_from, self.gaps) = Default::default();
+        self.in_memory = present().count() as u64;
+        self.order = present().filter(|_| V::ORDERED).collect();
+        self.stored_from = Default::default();
+        self.gaps = Default::default();
     }
 }
 
@@ -426,7 +436,8 @@ mod tests {
     fn searches_pass_over_removed_rows_in_linear_time() {
         const ROWS: u64 = 1000;
         for ascends in [true, false] {
-            let (store, mut changes) = (Arc::new(CountingStore::default()), Vec::new());
+            let store = Arc::new(CountingStore::default());
+            let mut changes = Vec::new();
             let mut table = Table::<1, u8>::open(SharedStore(store.clone()), Summary::default());
             (0..=ROWS).for_each(|key| table.insert([key], 0));
             table.take_changes(&mut changes);
@@ -447,7 +458,8 @@ mod tests {
         fn behaves_like_a_map_whatever_is_flushed(steps in prop::collection::vec((0..8u8, 0..6u64, any::<u8>()), 0..80)) {
             let store = Arc::new(MemoryStore::default());
             let mut table = Table::<1, u8>::open(SharedStore(store.clone()), Summary::default());
-            let (mut map, mut flush) = (BTreeMap::new(), None);
+            let mut map = BTreeMap::new();
+            let mut flush = None;
             for (step, key, value) in steps {
                 match step {
                     0..=2 => {

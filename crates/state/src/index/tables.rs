@@ -206,7 +206,8 @@ impl Index {
     /// Returns a function that reads all contents of the run `id`. `apply` calls it only for headers, within its budget.
     pub fn contents_reader(&self, id: MessageId, run: &Run) -> impl FnOnce() -> io::Result<Bytes> + use<> {
         let bytes = run.sizes.total() as usize;
-        let (cached, store) = (self.runs.contents(id, 0..bytes), self.store.clone());
+        let cached = self.runs.contents(id, 0..bytes);
+        let store = self.store.clone();
         move || match cached {
             Some(contents) => Ok(contents),
             None if bytes == 0 => Ok(Bytes::new()),

@@ -103,7 +103,8 @@ impl Tiered {
     pub fn append(&mut self, log: LogId, object: TieredObject, mut total: u64, runs: Vec<TieredRun>) {
         let mut rest = runs.into_iter().peekable();
         while let Some(&TieredRun { entered_at, visible_since, .. }) = rest.peek() {
-            let (mut taken, mut messages) = (Vec::new(), 0);
+            let mut taken = Vec::new();
+            let mut messages = 0;
             while let Some(run) = rest.next_if(|_| taken.len() < ROW_RUNS_MAX && messages < ROW_MESSAGES_MAX) {
                 messages += run.sizes.len();
                 taken.push(run);

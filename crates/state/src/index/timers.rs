@@ -301,7 +301,8 @@ impl Timers {
 
     /// The namespaces under which timers of a kind are listed.
     pub fn namespaces_with(&mut self, kind: TimerKind) -> io::Result<Vec<NamespaceId>> {
-        let (mut from, last) = (kind.list_of(NamespaceId(0)), kind.list_of(NamespaceId(u32::MAX)));
+        let mut from = kind.list_of(NamespaceId(0));
+        let last = kind.list_of(NamespaceId(u32::MAX));
         let mut namespaces = Vec::new();
         while from <= last
             && let Some(([list, ..], _)) = self.table.first_in([from, 0, 0, 0], [last, u64::MAX, u64::MAX, u64::MAX])?
@@ -319,7 +320,8 @@ impl Timers {
         namespace: NamespaceId,
         now: Stamp,
     ) -> io::Result<Option<TimerKey>> {
-        let (list, mut first) = (kind.list_of(namespace), Vec::new());
+        let list = kind.list_of(namespace);
+        let mut first = Vec::new();
         for from in Deadline::EARLIEST {
             let found =
                 self.table.first_in([list, from.0, 0, 0], [list, from.plus_ms(u64::MAX).0, u64::MAX, u64::MAX])?;
@@ -370,7 +372,8 @@ impl Timers {
     /// The first log from `log` on that has a [`TimerKind::Trim`] timer.
     pub fn trimmed_log_from(&self, log: u64) -> io::Result<Option<LogId>> {
         let Some(TimerKey { ids: [first, _], .. }) = self.first[TimerKind::Trim as usize][0] else { return Ok(None) };
-        let (from, to) = (TimerKey::trim(LogId(log.max(first)), 0), TimerKey::review(LogId(u64::MAX)));
+        let from = TimerKey::trim(LogId(log.max(first)), 0);
+        let to = TimerKey::review(LogId(u64::MAX));
         Ok(self.table.first(from.row(), to.row())?.map(|([_, _, log, _], _)| LogId(log)))
     }
 

@@ -61,7 +61,8 @@ impl Logs<'_> {
         let destination = self.catalog.destination_mut(key);
         let log = destination.log_id();
         let annotated = &mut destination.details_mut().annotated;
-        (annotated.count, annotated.last) = (annotated.count.saturating_add(1), annotated.last.max(offset));
+        annotated.count = annotated.count.saturating_add(1);
+        annotated.last = annotated.last.max(offset);
         self.index.annotations.insert([log.0, offset], annotation);
     }
 
@@ -91,7 +92,8 @@ impl Logs<'_> {
     #[inline]
     pub(super) fn remove_annotations(&mut self, key: u32, removed: &Located) -> io::Result<()> {
         let destination = self.catalog.destinations.get(key);
-        let (log, last) = (destination.log_id(), removed.last().min(destination.details().annotated.last));
+        let log = destination.log_id();
+        let last = removed.last().min(destination.details().annotated.last);
         for offset in removed.first..=last {
             let Some(annotation) = self.index.remove_annotation(log, offset)? else { continue };
             let details = self.catalog.destination_mut(key).details_mut();

@@ -81,13 +81,15 @@ impl Logs<'_> {
                 });
             }
         }
-        let (totals, omitted) = (&mut self.index.counts.counters, count * route.omitted as u64);
+        let totals = &mut self.index.counts.counters;
+        let omitted = count * route.omitted as u64;
         totals.received = totals.received.wrapping_add(omitted);
         ReleaseReason::Skipped.add_to(totals, omitted);
         let retained = Arrival { span: Span { copy: CopyKind::Retained, ..arrival.span }, ..arrival };
         let copies =
             route.recipients.iter().map(|key| (*key, arrival)).chain(route.logs.iter().map(|key| (*key, retained)));
-        let (mut last, mut slots) = (None, Vec::new());
+        let mut last = None;
+        let mut slots = Vec::new();
         for (key, arrival) in copies {
             self.count_received(key, count);
             let offset = self.append(key, arrival)?;
@@ -128,8 +130,8 @@ impl Logs<'_> {
     /// Records the ranks and the payload sizes of messages that were just appended, if their queue's rules need those.
     fn classify(&mut self, key: u32, new: &Located) -> io::Result<()> {
         let Some(declared) = self.catalog.destinations.get(key).declared() else { return Ok(()) };
-        let (highest, is_measured) =
-            (declared.rules.max_priority.unwrap_or(0), declared.rules.max_length_bytes.is_some());
+        let highest = declared.rules.max_priority.unwrap_or(0);
+        let is_measured = declared.rules.max_length_bytes.is_some();
         for offset in new.offsets().take_while(|_| highest > 0 || is_measured) {
             let (head, bytes) = self.read_head(&self.message_at(key, offset)?, self.turn(Task::Deliver, key))?;
             let class = (Envelope::of(&head).priority.min(highest), if is_measured { bytes } else { 0 });
@@ -145,7 +147,8 @@ impl Logs<'_> {
 
     /// Makes messages that were just appended to a queue findable by their ids.
     fn index_jobs(&mut self, key: u32, new: &Located) -> io::Result<()> {
-        let (first, log) = (new.span.first_message().0, self.catalog.destinations.get(key).log_id());
+        let first = new.span.first_message().0;
+        let log = self.catalog.destinations.get(key).log_id();
         let queue = self.catalog.queue_mut(key)?;
         let after = queue.newest;
         queue.newest = after.max(Id(first + new.count() - 1));

@@ -27,7 +27,8 @@ impl Logs<'_> {
 
     /// Records that the attempt of the job at `offset` has failed. Without room for it, it is only counted.
     pub(super) fn record_failure(&mut self, key: u32, offset: u64, error: &str) -> io::Result<()> {
-        let (found, attempt) = (self.message_at(key, offset)?, self.ending_attempt(Some(error)));
+        let found = self.message_at(key, offset)?;
+        let attempt = self.ending_attempt(Some(error));
         let summaries = self.index.summaries_of(&found)?;
         self.count_attempts(key, &found, &summaries, false)?;
         if self.catalog.admits_more(key, attempt.bytes()) {
@@ -50,7 +51,8 @@ impl Logs<'_> {
         if summaries.is_empty() {
             return Ok(());
         }
-        let (now, granted_at) = (self.catalog.time, self.ending_lease.granted_at);
+        let now = self.catalog.time;
+        let granted_at = self.ending_lease.granted_at;
         let entered_at = self.catalog.destinations.get(key).entered_at(self.index, jobs)?;
         for (offset, summary) in jobs.offsets().zip(summaries) {
             let Some(task) = &summary.task else { continue };

@@ -13,7 +13,8 @@ impl Logs<'_> {
     /// Ends an open connection, and returns the number of objects that this has changed. It only marks the consumers and
     /// exclusive queues. Their messages are returned or deleted from the end of the entry on, within its budget.
     pub(crate) fn end_connection(&mut self, id: Id, emit: EffectSink<'_>) -> usize {
-        let (connection, now) = (self.catalog.id_base.apply(id), self.catalog.time);
+        let connection = self.catalog.id_base.apply(id);
+        let now = self.catalog.time;
         self.catalog.connections.remove(id);
         self.catalog.changes.record_removed(id, DirtyKey::Connection(id));
         emit(Effect::ConnectionEnded { connection });

@@ -178,7 +178,8 @@ impl Logs<'_> {
         reason: ReleaseReason,
         emit: EffectSink<'_>,
     ) -> io::Result<bool> {
-        let (log, Id(id)) = (self.catalog.destinations.get(key).log_id(), job.info.id);
+        let log = self.catalog.destinations.get(key).log_id();
+        let Id(id) = job.info.id;
         match &job.place {
             Place::Queued(message) => self.withdraw(key, message.first, reason, emit),
             Place::DeadLetter(holder, message) => self.withdraw(*holder, message.first, reason, emit),
@@ -362,9 +363,10 @@ impl Logs<'_> {
     /// A will cannot wait, and skips that subscriber too.
     fn late_route(&mut self, turn: Turn, delayed: &Delayed, is_will: bool) -> io::Result<Option<Route>> {
         let Some(namespace) = delayed.to.namespace() else { return Ok(Some(Route::default())) };
-        let (topic, bytes) =
-            (self.index.runs.get(delayed.span.run)?.topic().cloned(), self.index.content_bytes(delayed.span)?);
-        let (sender, cost) = (delayed.owner.unwrap_or_default(), counted_bytes(1, bytes));
+        let topic = self.index.runs.get(delayed.span.run)?.topic().cloned();
+        let bytes = self.index.content_bytes(delayed.span)?;
+        let sender = delayed.owner.unwrap_or_default();
+        let cost = counted_bytes(1, bytes);
         let audience = self.catalog.audience(namespace, topic.as_deref(), sender, delayed.is_at_most_once);
         if self.budget.is_shared() {
             let copies = self.copy_units(audience.subscribers.iter().map(|(key, _)| key));
@@ -379,7 +381,8 @@ impl Logs<'_> {
         };
         let mut budget = self.catalog.budget(namespace, None);
         for (key, policy) in audience.subscribers.into_iter().take(FANOUT_MAX) {
-            let (catalog, owner) = (&*self.catalog, self.catalog.destinations.get(key).account);
+            let catalog = &*self.catalog;
+            let owner = self.catalog.destinations.get(key).account;
             // The first copy takes the place of the scheduled message.
             let mut has_share = || {
                 budget.as_mut().is_none_or(|budget| {
@@ -494,7 +497,8 @@ impl Logs<'_> {
             }
             let delayed = self.unschedule(row)?.ok_or_else(|| inconsistent("a scheduled message is missing"))?;
             self.end_delayed(&delayed, reason, emit)?;
-            (from, *work_left) = (id, *work_left - 1);
+            from = id;
+            *work_left -= 1;
         }
         Ok(None)
     }

@@ -80,7 +80,8 @@ impl Logs<'_> {
                 next => next,
             };
             let (job, _) = next.ok_or_else(|| inconsistent("a mark is missing"))?;
-            (jobs.turn, steps) = (job[0].wrapping_add(1), steps + 1);
+            jobs.turn = job[0].wrapping_add(1);
+            steps += 1;
             self.budget.spend(Task::UpdateDependents, STEP_ROWS);
             self.take_step(job, emit)?;
         }
@@ -151,7 +152,8 @@ impl Logs<'_> {
 
     /// Counts the current verdict of `dependency` for `job`, and acts on it.
     pub(crate) fn count_dependency(&mut self, job: JobKey, dependency: JobKey, emit: EffectSink<'_>) -> io::Result<()> {
-        let (verdict, before) = (self.index.jobs.node(dependency)?.verdict(), self.index.jobs.node(job)?);
+        let verdict = self.index.jobs.node(dependency)?.verdict();
+        let before = self.index.jobs.node(job)?;
         let row = self.index.jobs.dependents.get_mut([dependency[0], dependency[1], job[1]])?;
         let counted =
             std::mem::replace(&mut row.ok_or_else(|| inconsistent("a dependent is missing"))?.counted, verdict);
@@ -227,7 +229,8 @@ impl Logs<'_> {
     /// Expires or fails a waiting job whose timer has fired, or sets that timer again if a dependency has arrived meanwhile.
     fn check_timeout(&mut self, job: JobKey, emit: EffectSink<'_>) -> io::Result<()> {
         let Some(waiter) = self.index.jobs.node(job)?.waiting() else { return Ok(()) };
-        let (WaitProgress { sent, total, .. }, now) = (waiter.progress, self.catalog.stamp());
+        let WaitProgress { sent, total, .. } = waiter.progress;
+        let now = self.catalog.stamp();
         let Some(next) = waiter.next_check(sent < total, now) else { return Ok(()) };
         if self.index.due.get(job)?.is_none_or(|due| due.0 != Deadline::NEVER) {
             return Ok(());

@@ -31,10 +31,12 @@ impl Logs<'_> {
             self.dispatch_declined(key, priority, draining, emit)?;
         }
         'rounds: loop {
-            let (destination, queue) = (self.catalog.destinations.get(key), self.catalog.queue(key)?);
+            let destination = self.catalog.destinations.get(key);
+            let queue = self.catalog.queue(key)?;
             let suspects = if holds_back { 0 } else { queue.suspects };
             let available = self.catalog.leasable(key)?.min(self.catalog.ordinary(key)?.saturating_add(suspects));
-            let (in_turn, mut highest) = (self.catalog.takers(key).filter(|(_, id)| Some(*id) != draining), None);
+            let in_turn = self.catalog.takers(key).filter(|(_, id)| Some(*id) != draining);
+            let mut highest = None;
             let equals =
                 in_turn.map_while(|(priority, id)| (*highest.get_or_insert(priority) == priority).then_some(id));
             let takers: Vec<Id> = equals.take(available as usize).collect();
@@ -78,7 +80,8 @@ impl Logs<'_> {
             && queue.details().purge.is_none()
             && queue.is_too_long((0, 0), 0)
         {
-            let (turn, has_suspects) = (self.turn(Task::Remove, key), self.catalog.queue(key)?.suspects > 0);
+            let turn = self.turn(Task::Remove, key);
+            let has_suspects = self.catalog.queue(key)?.suspects > 0;
             let (_, next) = if has_suspects { self.first_ready(key, true)? } else { self.first_for_poller(key)? };
             if !self.may_remove(turn) {
                 self.report_stop_in(Work::Length, key, next.start);
@@ -97,7 +100,8 @@ impl Logs<'_> {
             // The timer fires when the pause ends, and so serves the consumers that have waited.
             return Ok(Some(stamp.elapsed));
         }
-        let (queue, has_ready) = (self.catalog.queue(key)?, self.catalog.destinations.get(key).ready() > 0);
+        let queue = self.catalog.queue(key)?;
+        let has_ready = self.catalog.destinations.get(key).ready() > 0;
         let limit = queue.settings.rate_limit.filter(|_| has_ready);
         let next_token = limit.and_then(|limit| queue.bucket.next_token(limit, self.catalog.time));
         let end_of_pause = Some(queue.jobs.paused_until).filter(|until| *until > self.catalog.time);
@@ -115,7 +119,8 @@ impl Logs<'_> {
     }
 
     pub(crate) fn set_queue_timer(&mut self, key: u32, at: Option<Time>) -> io::Result<()> {
-        let (log, before) = (self.catalog.destinations.get(key).log_id(), self.catalog.queue(key)?.review_at);
+        let log = self.catalog.destinations.get(key).log_id();
+        let before = self.catalog.queue(key)?.review_at;
         if before != at {
             self.catalog.queue_mut(key)?.review_at = at;
             before.map(|before| self.index.timers.remove(TimerKey::queue(before, log))).transpose()?;

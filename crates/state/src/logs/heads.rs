@@ -30,7 +30,8 @@ impl Logs<'_> {
 
     /// A part of a message's content that includes its headers, and the size of all of it.
     fn read_start(&mut self, message: &Located, turn: Turn) -> io::Result<(Bytes, u32)> {
-        let (id, run) = (message.span.run, self.index.runs.get(message.span.run)?);
+        let id = message.span.run;
+        let run = self.index.runs.get(message.span.run)?;
         let contents = match self.last_read.take() {
             Some((last, contents)) if last == id => contents,
             _ => {
@@ -45,7 +46,8 @@ impl Logs<'_> {
             }
         };
         let position = run.indexes(message.span)?.start;
-        let (from, size) = (run.sizes.sum(0..position) as usize, run.sizes.get(position));
+        let from = run.sizes.sum(0..position) as usize;
+        let size = run.sizes.get(position);
         let start = contents.slice(from.min(contents.len())..(from + size as usize).min(contents.len()));
         self.last_read = Some((id, contents));
         Ok((start, size))

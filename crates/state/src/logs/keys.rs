@@ -36,10 +36,12 @@ impl Logs<'_> {
         self.index.keys.insert(id, send);
         let details = self.catalog.destination_mut(sender).details_mut();
         details.idempotency_keys = details.idempotency_keys.saturating_add(1);
-        let (timer, hash) = (TimerKey::keys(send.stored_at, id), send.hash(id, &mut self.index.scratch));
+        let timer = TimerKey::keys(send.stored_at, id);
+        let hash = send.hash(id, &mut self.index.scratch);
         match self.index.timers.get_mut(timer)? {
             Some(Timer::IdempotencyKeys { count, checksum }) => {
-                (*count, *checksum) = (count.saturating_add(1), checksum.wrapping_add(hash));
+                *count = count.saturating_add(1);
+                *checksum = checksum.wrapping_add(hash);
             }
             _ => self.index.timers.insert(timer, Timer::IdempotencyKeys { count: 1, checksum: hash }),
         }
@@ -59,7 +61,8 @@ impl Logs<'_> {
             else {
                 break;
             };
-            let (stored_at, [sender, generation]) = (timer.deadline.to_elapsed(due), timer.ids);
+            let stored_at = timer.deadline.to_elapsed(due);
+            let [sender, generation] = timer.ids;
             self.index.keys.expire(stored_at, count);
             if let Some(key) = self.catalog.owner_of(LogId(sender))
                 && self.catalog.destinations.get(key).details().key_generation == generation
@@ -88,11 +91,13 @@ impl Logs<'_> {
             return Ok(None);
         };
         self.index.keys.remove(id);
-        let (timer, hash) = (TimerKey::keys(send.stored_at, id), send.hash(id, &mut self.index.scratch));
+        let timer = TimerKey::keys(send.stored_at, id);
+        let hash = send.hash(id, &mut self.index.scratch);
         let Some(Timer::IdempotencyKeys { count, checksum }) = self.index.timers.get_mut(timer)? else {
             return Err(inconsistent("an idempotency key has no timer"));
         };
-        (*count, *checksum) = (count.saturating_sub(1), checksum.wrapping_sub(hash));
+        *count = count.saturating_sub(1);
+        *checksum = checksum.wrapping_sub(hash);
         if *count == 0 {
             self.index.timers.remove(timer)?;
         }

@@ -58,7 +58,8 @@ impl Logs<'_> {
             run.bytes_of(span)
         })?;
         let inbox = &mut self.catalog.destination_mut(holder).inbox;
-        (inbox.retained.messages, inbox.retained.bytes) = (inbox.retained.messages + 1, inbox.retained.bytes + bytes);
+        inbox.retained.messages += 1;
+        inbox.retained.bytes += bytes;
         let log = inbox.log.id();
         self.index.retained.insert([log.0, span.run.0], RetainedMessage { span, since: self.catalog.time, until });
         if let Some(until) = until {
@@ -83,7 +84,8 @@ impl Logs<'_> {
 
     /// Applies `Operation::DeleteLastValues`.
     pub(crate) fn delete_last_values(&mut self, namespace: NamespaceId, filter: &str) -> io::Result<Outcome> {
-        let (mut messages, turn) = (0, (Task::Delete, namespace));
+        let mut messages = 0;
+        let turn = (Task::Delete, namespace);
         loop {
             let next = self.catalog.last_values.within(namespace, filter, Bound::Unbounded).next();
             match next.map(|(topic, _)| topic.clone()) {
@@ -112,14 +114,18 @@ impl Logs<'_> {
         let is_candidate = |topic: &str| literal.map_or(topic == filter, |prefix| topic.starts_with(prefix));
         let start = from.unwrap_or(literal.unwrap_or(filter));
         let candidates = topics.range::<str, _>((Bound::Included(start), Bound::Unbounded));
-        let (mut matching, mut next, grants) = (Vec::new(), None, self.catalog.access.grants_of_actor(reader));
-        let (turn, free) = (self.turn(Task::Subscribe, key), self.budget.free_units(1));
+        let mut matching = Vec::new();
+        let mut next = None;
+        let grants = self.catalog.access.grants_of_actor(reader);
+        let turn = self.turn(Task::Subscribe, key);
+        let free = self.budget.free_units(1);
         let mut step = WorkBudget::of((self.budget.units_left(turn) + free).max(1));
         let grants = grants.in_session(Some(self.catalog.destinations.get(key).name.as_str()));
         let check_units = self.catalog.access.permission_count(reader);
         let is_free = self.catalog.rules().replays_without_charge();
         let copy = if is_free { CopyKind::Replayed } else { CopyKind::Sent };
-        let ((mut held, limit), mut paused_at) = (self.replay_share(key), None);
+        let (mut held, limit) = self.replay_share(key);
+        let mut paused_at = None;
         for (examined, (topic, value)) in candidates.take_while(|(topic, _)| is_candidate(topic)).enumerate() {
             if step.is_spent()
                 || examined as u64 == self.budget.lower(EXAMINED_PER_STEP_MAX)
@@ -153,9 +159,11 @@ impl Logs<'_> {
 
     /// What the inbox at `key` holds of the replay allowance, and what it may hold.
     fn replay_share(&self, key: u32) -> (u64, u64) {
-        let (client, accounts) = (self.catalog.destinations.get(key), &self.catalog.accounts);
+        let client = self.catalog.destinations.get(key);
+        let accounts = &self.catalog.accounts;
         let allowance = self.catalog.quotas.offline_bytes.min(REPLAY_BYTES_MAX);
-        let (own, namespace) = (client.accounted.replayed, accounts.namespace(client.namespace).replayed_bytes);
+        let own = client.accounted.replayed;
+        let namespace = accounts.namespace(client.namespace).replayed_bytes;
         let others = [accounts.cluster.replayed_bytes.saturating_sub(namespace), namespace.saturating_sub(own)];
         let limit = others.into_iter().fold(allowance, |limit, taken| share(limit.saturating_sub(taken)));
         (own, limit.max(allowance / REPLAY_PAGE_DIVISOR))
@@ -163,9 +171,11 @@ impl Logs<'_> {
 
     fn copy_last_value(&mut self, key: u32, span: Span, budget: &mut Option<Budget>) -> io::Result<()> {
         let run = self.index.runs.get(span.run)?;
-        let (bytes, expires_at) = (run.bytes_of(span)?, run.expiry_of(span));
+        let bytes = run.bytes_of(span)?;
+        let expires_at = run.expiry_of(span);
         self.count_received(key, 1);
-        let (owner, cost) = (self.catalog.destinations.get(key).account, counted_bytes(1, bytes));
+        let owner = self.catalog.destinations.get(key).account;
+        let cost = counted_bytes(1, bytes);
         if span.copy != CopyKind::Replayed
             && (self.catalog.lacks_capacity(key, bytes, 0)
                 || budget.as_mut().is_some_and(|budget| !budget.claim_with_reserve(self.catalog, owner, cost)))

@@ -74,7 +74,9 @@ impl Logs<'_> {
         self.restart_waits(&taken);
         let consumer = &mut taken.consumer;
         if consumer.held == 0 {
-            (consumer.check_at, consumer.is_isolating, consumer.has_shared_lapse) = (None, false, false);
+            consumer.check_at = None;
+            consumer.is_isolating = false;
+            consumer.has_shared_lapse = false;
             if consumer.life == Life::Running && !consumer.attachment.is_pushed {
                 consumer.life = Life::Ended { at: self.catalog.time };
             }
@@ -85,8 +87,9 @@ impl Logs<'_> {
         if consumer.credit() > 0 || (!consumer.is_receiving() && consumer.attachment.is_pushed) {
             self.to_review.insert(consumer.queue);
         }
-        let (id, queue, is_get) =
-            (taken.id, consumer.queue, consumer.bound.is_some() && !consumer.attachment.is_pushed);
+        let id = taken.id;
+        let queue = consumer.queue;
+        let is_get = consumer.bound.is_some() && !consumer.attachment.is_pushed;
         let has_changed_subscription = taken.has_changed_subscription();
         self.catalog.changes.touch(DirtyKey::Consumer(id));
         self.catalog.consumers.put(taken);
@@ -106,7 +109,8 @@ impl Logs<'_> {
 
     /// Restarts the waits of a queue's suspects and declined jobs, if those were waiting for this consumer.
     fn restart_waits(&mut self, taken: &Taken) {
-        let (now, consumer) = (self.catalog.time, &taken.consumer);
+        let now = self.catalog.time;
+        let consumer = &taken.consumer;
         let has_isolated = consumer.is_isolating && consumer.held == 0;
         if (has_isolated || taken.has_left())
             && self.catalog.rules().isolates_by_halving()
@@ -133,10 +137,13 @@ impl Logs<'_> {
         offsets: Range<u64>,
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
-        let (consumer, count) = (&mut taken.consumer, offsets.end - offsets.start);
+        let consumer = &mut taken.consumer;
+        let count = offsets.end - offsets.start;
         self.take_ready(key, lane, offsets.clone())?;
         self.end_turn(key, lane)?;
-        let (now, rules, queue) = (self.catalog.time, self.catalog.rules(), self.catalog.queue_mut(key)?);
+        let now = self.catalog.time;
+        let rules = self.catalog.rules();
+        let queue = self.catalog.queue_mut(key)?;
         if let Some(limit) = queue.settings.rate_limit {
             if rules.refunds_every_lease() {
                 queue.refunds.record(queue.bucket, limit, now, offsets.clone());
@@ -163,7 +170,8 @@ impl Logs<'_> {
         if !consumer.reports_starts {
             consumer.started = consumer.last_tag;
         }
-        let (consumer, queue) = (self.catalog.id_base.apply(taken.id), self.catalog.destinations.get(key).id);
+        let consumer = self.catalog.id_base.apply(taken.id);
+        let queue = self.catalog.destinations.get(key).id;
         emit(Effect::Leased { consumer, tags: tags_of(&tags), queue, offset: Offset(offsets.start) });
         Ok(())
     }
@@ -185,7 +193,8 @@ impl Logs<'_> {
         let Some(key) = self.catalog.owner_of(consumer.queue) else { return Ok(()) };
         loop {
             let Some((ended, lease)) = consumer.leases_in(tags.clone()).next() else { break };
-            let (mut offsets, count) = (lease.offsets(&ended), ended.end - ended.start);
+            let mut offsets = lease.offsets(&ended);
+            let count = ended.end - ended.start;
             let ending = if lease.is_cancelled { Ending::Cancel } else { ending };
             tags.start = ended.end;
             consumer.leases.remove(ended.clone());
@@ -226,7 +235,8 @@ impl Logs<'_> {
         emit: EffectSink<'_>,
     ) -> io::Result<(u64, LeaseStatus)> {
         let missing = || inconsistent("a leased message is missing");
-        let (first, last) = (offsets.start, offsets.end - 1);
+        let first = offsets.start;
+        let last = offsets.end - 1;
         if let Some(error) = ending.failure().filter(|_| self.catalog.rules().describes_jobs()) {
             self.record_failure(key, first, error)?;
         }
@@ -295,7 +305,8 @@ impl Logs<'_> {
     /// What a queue leased just before may reach its consumers only now. So a rate limit also forfeits the tokens of up to
     /// [`LEASE_TICK_MS`], or a full burst would start together with those messages.
     pub(crate) fn extend_after_outage(&mut self, since: Time) -> io::Result<()> {
-        let (now, mut last_queue) = (self.catalog.time, None);
+        let now = self.catalog.time;
+        let mut last_queue = None;
         let extend = |time: Time| if time > since { Time(time.0.saturating_add(now.0 - since.0)) } else { time };
         for (log, id) in Vec::from_iter(self.catalog.consumers.live()) {
             if last_queue.replace(log) != Some(log)
@@ -320,7 +331,8 @@ impl Logs<'_> {
             }
             if let Life::Lost { until, since: lost_at, .. } = &mut consumer.life {
                 let extension = extend(*until).0 - until.0;
-                (*until, *lost_at) = (extend(*until), Time(lost_at.0.saturating_add(extension)));
+                *until = extend(*until);
+                *lost_at = Time(lost_at.0.saturating_add(extension));
             }
             self.put_consumer(taken);
         }

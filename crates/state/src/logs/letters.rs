@@ -36,9 +36,10 @@ impl Logs<'_> {
 
     fn hold_letter(&mut self, key: u32, message: &Located, reason: DeathReason) -> io::Result<()> {
         let queue = self.catalog.destinations.get(key);
-        let (log, old) =
-            (queue.log_id(), queue.annotation(self.index, message.first)?.unwrap_or_default().into_owned());
-        let (labels, Annotation { history, failures, lacks_dependencies, .. }) = (old.labels(), old);
+        let log = queue.log_id();
+        let old = queue.annotation(self.index, message.first)?.unwrap_or_default().into_owned();
+        let labels = old.labels();
+        let Annotation { history, failures, lacks_dependencies, .. } = old;
         let History { attempts, last_error, rerouted, .. } = *history.unwrap_or_default();
         let error = last_error.or_else(|| Some(reason.name().to_owned()));
         let dead_letter = Some(DeadLetter { origin: queue.address(), attempts, error, at: self.catalog.utc });
@@ -71,7 +72,8 @@ impl Logs<'_> {
         *charged = charged.saturating_sub(letter.annotation.error_bytes());
         let declared = self.rule_state(key)?;
         declared.waiting_dead_letters = declared.waiting_dead_letters.saturating_sub(1);
-        (declared.first_letter, declared.blocked) = (number.saturating_add(1), None);
+        declared.first_letter = number.saturating_add(1);
+        declared.blocked = None;
         Ok(())
     }
 }

@@ -24,7 +24,9 @@ impl Logs<'_> {
 
     pub(crate) fn change_node<T>(&mut self, job: JobKey, change: impl FnOnce(&mut Node) -> T) -> io::Result<T> {
         let node = self.index.jobs.nodes.get_mut(job)?.ok_or_else(|| inconsistent("a job has no node"))?;
-        let (before, changed, after) = (node.counted_bytes(), change(node), node.counted_bytes());
+        let before = node.counted_bytes();
+        let changed = change(node);
+        let after = node.counted_bytes();
         self.charge_node(job, before, after).map(|()| changed)
     }
 
@@ -60,7 +62,8 @@ impl Logs<'_> {
 
     /// Those of some jobs in the queue at `key` that have a node.
     pub(crate) fn nodes_among(&self, key: u32, mut ids: Range<u64>) -> io::Result<Vec<(JobKey, Node)>> {
-        let (queue, mut nodes) = (self.catalog.destinations.get(key), Vec::new());
+        let queue = self.catalog.destinations.get(key);
+        let mut nodes = Vec::new();
         while !ids.is_empty()
             && queue.queue().is_some_and(|queue| queue.jobs.relation_bytes > 0)
             && let [from, to] = [ids.start, ids.end - 1].map(|id| [queue.log_id().0, id])
@@ -82,7 +85,8 @@ impl Logs<'_> {
     pub(super) fn end_node(&mut self, job @ [log, id]: JobKey, state: JobState) -> io::Result<()> {
         self.keep_result(job, None)?;
         let unique = self.change_node(job, |node| {
-            (node.ended, node.is_dead_letter) = (Some(state), state == JobState::DeadLettered);
+            node.ended = Some(state);
+            node.is_dead_letter = state == JobState::DeadLettered;
             node.unique.take()
         })?;
         if let Some(row) = unique.map(|key| chain_key(LogId(log), key))
@@ -100,7 +104,10 @@ impl Logs<'_> {
         if let Some((job, Node { ended: Some(JobState::DeadLettered), .. })) = self.nodes_among(key, id..id + 1)?.pop()
             && !self.catalog.destinations.get(key).routes_dead_letters()
         {
-            self.change_node(job, |node| (node.ended, node.is_dead_letter) = (None, false))?;
+            self.change_node(job, |node| {
+                node.ended = None;
+                node.is_dead_letter = false;
+            })?;
             self.index.jobs.mark(job)?;
         }
         Ok(())

@@ -113,7 +113,8 @@ impl Logs<'_> {
 
     /// The first offset in a lane of declined messages.
     pub(super) fn first_declined(&mut self, key: u32, number: u32) -> io::Result<Option<u64>> {
-        let (log, lane) = (self.catalog.destinations.get(key).log_id().0, Lane::Declined(number).number());
+        let log = self.catalog.destinations.get(key).log_id().0;
+        let lane = Lane::Declined(number).number();
         Ok(self.index.ready.first_in([log, lane, 0], [log, lane, u64::MAX])?.map(|([.., offset], _)| offset))
     }
 
@@ -135,7 +136,8 @@ impl Logs<'_> {
             }
             self.ready_set(key, lane)?.insert(part);
             if lane == Lane::Suspects {
-                let (now, queue) = (self.catalog.time, self.catalog.queue_mut(key)?);
+                let now = self.catalog.time;
+                let queue = self.catalog.queue_mut(key)?;
                 queue.suspects_since = if queue.suspects == 0 { now } else { queue.suspects_since };
                 queue.suspects = queue.suspects.saturating_add(1);
             }
@@ -260,7 +262,8 @@ impl Logs<'_> {
                 return Ok(found);
             }
         }
-        let (priority, mut offsets) = (self.index.run_of(&found)?.priority(), found.offsets());
+        let priority = self.index.run_of(&found)?.priority();
+        let mut offsets = found.offsets();
         while !offsets.is_empty() {
             let (lane, part) = self.lane_of(key, priority, offsets.clone())?;
             offsets.start = part.end;

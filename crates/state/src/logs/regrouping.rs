@@ -27,8 +27,8 @@ impl Logs<'_> {
         while let Some(pass @ (Regrouping::Block(from, _) | Regrouping::Admit(from))) =
             self.catalog.queue(key)?.jobs.regrouping
         {
-            let (log, is_first) =
-                (&self.catalog.destinations.get(key).inbox.log, matches!(pass, Regrouping::Block(..)));
+            let log = &self.catalog.destinations.get(key).inbox.log;
+            let is_first = matches!(pass, Regrouping::Block(..));
             let last =
                 if let Regrouping::Block(_, last) = pass { last } else { self.catalog.queue(key)?.last_with_lane };
             let Some(job) = log.first(&self.index.spans, from, last)?.map(Located::head) else {

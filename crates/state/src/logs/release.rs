@@ -46,20 +46,24 @@ impl Logs<'_> {
         let log = *self.catalog.destinations.get(key).inbox.log;
         // Messages that are appended while a trim is waiting are not acked.
         let to = to.min(log.end());
-        let (mut messages, mut bytes) = (0, 0);
+        let mut messages = 0;
+        let mut bytes = 0;
         while from <= to {
             if *work_left == 0 {
                 self.index.trim_later(log.id(), from, to)?;
                 break;
             }
             let destination = self.catalog.destinations.get_mut(key);
-            let (floor, annotated) = (destination.inbox.log.floor(), destination.details().annotated.last);
+            let floor = destination.inbox.log.floor();
+            let annotated = destination.details().annotated.last;
             let inbox = &mut destination.inbox;
             if !retains && from <= floor + 1 && annotated <= floor {
                 let (count, size) = self.index.remove_inline(&mut inbox.log, to.min(floor + *work_left))?;
                 if count > 0 {
-                    (messages, bytes, from, *work_left) =
-                        (messages + count, bytes + size, floor + count + 1, *work_left - count);
+                    messages += count;
+                    bytes += size;
+                    from = floor + count + 1;
+                    *work_left -= count;
                     continue;
                 }
             }
@@ -72,7 +76,8 @@ impl Logs<'_> {
             }
             self.remove_annotations(key, &removed)?;
             bytes += self.release_removed(key, &removed, Some(ReleaseReason::Acked))?;
-            (messages, from) = (messages + removed.count(), removed.last() + 1);
+            messages += removed.count();
+            from = removed.last() + 1;
         }
         if messages > 0 {
             self.count_removed(key, messages, bytes, Some(ReleaseReason::Acked));
@@ -174,7 +179,8 @@ impl Logs<'_> {
         while self.catalog.lacks_capacity(key, bytes, extra_slots)
             && self.catalog.can_free_capacity(key, bytes, extra_slots)
         {
-            let (before, after) = (*before.get_or_insert(used(self, 0, 0)), used(self, 1 + extra_slots, bytes));
+            let before = *before.get_or_insert(used(self, 0, 0));
+            let after = used(self, 1 + extra_slots, bytes);
             let has_dropped_enough =
                 !self.budget.allows(self.turn(Task::Drop, key)) && after.0 <= before.0 && after.1 <= before.1;
             let Some(oldest) = self.oldest_unleased(key)? else { break };

@@ -66,7 +66,8 @@ fn add_death(route: &mut Rerouted, queue: &Destination, reason: DeathReason, at:
     let exchange = queue.dead_letter_exchange().unwrap_or_default().to_owned();
     route.previous_exchange = std::mem::replace(&mut route.exchange, exchange);
     if let Some(key) = queue.declared().and_then(|it| it.rules.dead_letter_routing_key.clone()) {
-        (route.routing_key, route.has_copies) = (key, false);
+        route.routing_key = key;
+        route.has_copies = false;
     }
 }
 
@@ -143,7 +144,8 @@ impl Logs<'_> {
 
     /// Routes the dead letters of the queue at `key`, until one must wait or only `spared` units of the budget are left.
     pub(super) fn route_letters(&mut self, key: u32, spared: u64, emit: EffectSink<'_>) -> io::Result<()> {
-        let (turn, now) = (self.turn(Task::Reroute, key), self.catalog.time);
+        let turn = self.turn(Task::Reroute, key);
+        let now = self.catalog.time;
         while let Some(number) = self.catalog.destinations.get(key).declared().and_then(|it| it.letters().next()) {
             if self.budget.units_left(turn) <= spared {
                 self.report_stop_in(Work::Rerouting, key, number);
@@ -163,8 +165,10 @@ impl Logs<'_> {
 
     /// Routes or discards a dead letter, by its queue's current rules. Returns `false` if it must wait.
     fn route_letter(&mut self, key: u32, number: u64, emit: EffectSink<'_>) -> io::Result<bool> {
-        let (turn, queue) = (self.turn(Task::Reroute, key), self.catalog.destinations.get(key));
-        let (log, namespace) = (queue.log_id(), queue.namespace);
+        let turn = self.turn(Task::Reroute, key);
+        let queue = self.catalog.destinations.get(key);
+        let log = queue.log_id();
+        let namespace = queue.namespace;
         if queue.dead_letter_exchange().is_none() {
             return self.release_letter(log, number).map(|()| true);
         }
@@ -172,7 +176,8 @@ impl Logs<'_> {
         let WaitingLetter { span, labels, reason, mut annotation } =
             letter.ok_or_else(|| inconsistent("a dead letter is missing"))?.into_owned();
         let (head, payload_bytes) = self.read_head(&Located::new(0, span), turn)?;
-        let (envelope, queue) = (Envelope::of(&head), self.catalog.destinations.get(key));
+        let envelope = Envelope::of(&head);
+        let queue = self.catalog.destinations.get(key);
         let history = annotation.history.get_or_insert_default();
         let route = history.rerouted.get_or_insert_with(|| Box::new(first_route(&envelope, &queue.name)));
         add_death(route, queue, reason, history.dead_letter.as_ref().map_or(self.catalog.utc, |dead| dead.at));
@@ -186,7 +191,8 @@ impl Logs<'_> {
         if !matched.is_complete || !self.catalog.may_route(key, &route.exchange, &matched.queues) {
             return Ok(false);
         }
-        let (bytes, mut targets) = (self.index.content_bytes(span)?, Vec::new());
+        let bytes = self.index.content_bytes(span)?;
+        let mut targets = Vec::new();
         for &target in &matched.queues {
             let name = &self.catalog.destinations.get(target).name;
             let returns = route.deaths.iter().any(|death| death.queue == *name);
@@ -241,11 +247,15 @@ impl Logs<'_> {
         let Offset(offset) = self.append(key, arrival)?;
         // It is not listed by its task, so a search for dead letters must examine it.
         self.catalog.queue_mut(key)?.jobs.listed_from = None;
-        let (now, applied) = (self.catalog.time, self.catalog.applied);
+        let now = self.catalog.time;
+        let applied = self.catalog.applied;
         self.history_mut(key, offset)?;
         self.change_annotation(key, offset, |copy| {
-            (copy.history, copy.failures, copy.lacks_dependencies) = (history, failures, lacks_dependencies);
-            (copy.moved_at, copy.failed_in) = (Some(now), applied);
+            copy.history = history;
+            copy.failures = failures;
+            copy.lacks_dependencies = lacks_dependencies;
+            copy.moved_at = Some(now);
+            copy.failed_in = applied;
         })
     }
 }

@@ -42,7 +42,8 @@ impl Logs<'_> {
         let first = removed.span.first_message();
         self.note_ended(first.0..first.0 + removed.count());
         self.end_nodes(key, first.0..first.0 + removed.count(), reason.job_state())?;
-        let (state, is_acked) = (self.recorded_state(key, reason), reason == ReleaseReason::Acked);
+        let state = self.recorded_state(key, reason);
+        let is_acked = reason == ReleaseReason::Acked;
         let summaries = if is_acked || state.is_some() { self.index.summaries_of(removed)? } else { Vec::new() };
         if is_acked {
             self.count_attempts(key, removed, &summaries, true)?;
@@ -75,7 +76,8 @@ impl Logs<'_> {
 
     /// Notes the end of a delayed job that never entered the log of the queue at `key`.
     pub(super) fn end_delayed_job(&mut self, key: u32, span: Span, reason: ReleaseReason) -> io::Result<()> {
-        let (id, job) = (span.first_message(), Located::new(0, span));
+        let id = span.first_message();
+        let job = Located::new(0, span);
         self.note_ended(id.0..id.0 + 1);
         self.end_nodes(key, id.0..id.0 + 1, reason.job_state())?;
         let Some(state) = self.recorded_state(key, reason) else { return Ok(()) };
@@ -96,7 +98,8 @@ impl Logs<'_> {
 
     /// Counts the details of a job, or removes them if they exceed their allowance. Returns their size.
     fn admit_details(&mut self, key: u32, job: &mut EndedJob) -> io::Result<u64> {
-        let (queue, bytes) = (self.catalog.queue(key)?, job.detail_bytes());
+        let queue = self.catalog.queue(key)?;
+        let bytes = job.detail_bytes();
         let total = queue.jobs.detail_bytes.saturating_add(bytes);
         if total > self.catalog.result_limit(queue) {
             job.details = None;
@@ -114,7 +117,9 @@ impl Logs<'_> {
         state: JobState,
         mut job: EndedJob,
     ) -> io::Result<()> {
-        let (log, bytes, now) = (self.catalog.destinations.get(key).log_id(), job.counted_bytes(), self.catalog.time);
+        let log = self.catalog.destinations.get(key).log_id();
+        let bytes = job.counted_bytes();
+        let now = self.catalog.time;
         self.count_results(key, 1, bytes)?;
         let bytes = bytes + self.admit_details(key, &mut job)?;
         if let Some(open) = &mut self.open_row
@@ -124,7 +129,8 @@ impl Logs<'_> {
             && let Some(row) = self.index.ended.get_mut(open.key)?
         {
             row.jobs.push(job);
-            (open.next, open.bytes) = (Some((log, state, Id(id.0 + 1))), open.bytes + bytes);
+            open.next = Some((log, state, Id(id.0 + 1)));
+            open.bytes += bytes;
             return Ok(());
         }
         let row = ended_key(log, is_late, id);
@@ -133,7 +139,8 @@ impl Logs<'_> {
         }
         let results = &mut self.catalog.queue_mut(key)?.results;
         let order = results.rows.end;
-        (results.rows.end, results.oldest) = (order.saturating_add(1), results.oldest.or(Some(now)));
+        results.rows.end = order.saturating_add(1);
+        results.oldest = results.oldest.or(Some(now));
         self.index.ended.insert(row, EndedJobs { order, state, at: self.catalog.utc, jobs: vec![job] });
         self.index.end_order.insert([log.0, order], EndOrder { is_late, first: id, ended_at: now });
         self.open_row = Some(OpenRow { key: row, next: (!is_late).then_some((log, state, Id(id.0 + 1))), bytes });
@@ -180,7 +187,8 @@ impl Logs<'_> {
 
     fn count_results(&mut self, key: u32, jobs: u64, bytes: u64) -> io::Result<()> {
         let results = &mut self.catalog.queue_mut(key)?.results;
-        (results.jobs, results.bytes) = (results.jobs.saturating_add(jobs), results.bytes.saturating_add(bytes));
+        results.jobs = results.jobs.saturating_add(jobs);
+        results.bytes = results.bytes.saturating_add(bytes);
         self.index.changed_text_bytes += bytes;
         Ok(())
     }
@@ -203,7 +211,8 @@ impl Logs<'_> {
     pub(super) fn expire_results(&mut self, key: u32) -> io::Result<()> {
         while self.results_expiry(key)?.is_some_and(|at| self.catalog.has_expired(at)) {
             if !self.may_remove(self.turn(Task::Remove, key)) {
-                let (log, results) = (self.catalog.destinations.get(key).log_id(), &self.catalog.queue(key)?.results);
+                let log = self.catalog.destinations.get(key).log_id();
+                let results = &self.catalog.queue(key)?.results;
                 let position = (results.oldest.unwrap_or_default().0.into(), u64::MAX - results.jobs, 0);
                 self.report_stop(Work::Results, log.0, position);
                 break;
@@ -216,7 +225,8 @@ impl Logs<'_> {
 
     /// Removes the oldest row of the queue at `key`.
     fn remove_oldest_results(&mut self, key: u32) -> io::Result<()> {
-        let (log, order) = (self.catalog.destinations.get(key).log_id(), self.catalog.queue(key)?.results.rows.start);
+        let log = self.catalog.destinations.get(key).log_id();
+        let order = self.catalog.queue(key)?.results.rows.start;
         if let Some((Id(first), row)) = self.remove_results(log, order)? {
             self.uncount_results(key, &row)?;
             // These jobs may no longer need their dependencies.

@@ -32,7 +32,8 @@ impl Logs<'_> {
         })?;
         let Some(bytes) = bytes else { return Ok(()) };
         let inbox = &mut self.catalog.destination_mut(key).inbox;
-        let (log, retained) = (inbox.log.id(), &mut inbox.retained);
+        let log = inbox.log.id();
+        let retained = &mut inbox.retained;
         retained.from = if retained.messages == 0 { acked.first } else { retained.from.min(acked.first) };
         retained.messages += acked.count();
         retained.bytes += bytes;
@@ -72,8 +73,8 @@ impl Logs<'_> {
 
     /// Evicts an acked message, or sets its timer, according to the inbox's current retention time.
     pub(super) fn apply_retention_time(&mut self, key: u32, offset: u64) -> io::Result<()> {
-        let (log, retain_ms) =
-            (self.catalog.destinations.get(key).log_id(), self.catalog.inbox_settings(key).retain_ms);
+        let log = self.catalog.destinations.get(key).log_id();
+        let retain_ms = self.catalog.inbox_settings(key).retain_ms;
         let message = self.index.retained.get_mut([log.0, offset])?;
         let message = message.ok_or_else(|| inconsistent("a retained message is missing"))?;
         let until = (retain_ms > 0).then(|| Time(message.since.0.saturating_add(retain_ms)));

@@ -117,7 +117,9 @@ impl Logs<'_> {
         reason: &str,
         emit: EffectSink<'_>,
     ) -> io::Result<LeaseStatus> {
-        let (offset, now, priority) = (found.first, self.catalog.time, self.index.run_of(&found)?.priority());
+        let offset = found.first;
+        let now = self.catalog.time;
+        let priority = self.index.run_of(&found)?.priority();
         let was_suspect = self.history_mut(key, offset)?.is_suspect;
         let earlier = self.annotate(key, offset)?.declined.take();
         let Declined { since, mut builds } = earlier.map_or(Declined { since: now, builds: Vec::new() }, |it| *it);
@@ -141,16 +143,20 @@ impl Logs<'_> {
             {
                 return self.dead_letter(key, found, emit).map(|()| LeaseStatus::DeadLettered);
             }
-            (builds, delay_ms) = (Vec::new(), waited_ms.clamp(POSTPONE_MS.0, POSTPONE_MS.1));
+            builds = Vec::new();
+            delay_ms = waited_ms.clamp(POSTPONE_MS.0, POSTPONE_MS.1);
         }
         let annotation = self.annotate(key, offset)?;
-        (annotation.declined, annotation.backoff_from) = (Some(Box::new(Declined { since, builds })), None);
+        annotation.declined = Some(Box::new(Declined { since, builds }));
+        annotation.backoff_from = None;
         self.return_to_queue(key, found, delay_ms).map(|()| LeaseStatus::Released)
     }
 
     /// Returns to a queue's rate limit what it took to lease messages that were not started.
     pub(super) fn refund_rate(&mut self, key: u32, offsets: Range<u64>) -> io::Result<()> {
-        let (now, rules, queue) = (self.catalog.time, self.catalog.rules(), self.catalog.queue_mut(key)?);
+        let now = self.catalog.time;
+        let rules = self.catalog.rules();
+        let queue = self.catalog.queue_mut(key)?;
         match queue.settings.rate_limit {
             Some(limit) if rules.refunds_every_lease() => {
                 offsets.for_each(|offset| queue.refunds.refund(&mut queue.bucket, limit, now, offset))
@@ -174,7 +180,8 @@ impl Logs<'_> {
         }
         let delay_ms = if self.is_used_up(key, found.first)? { Some(POSTPONE_MS.1) } else { delay_ms };
         let policy = self.catalog.destinations.get(key).retry_policy();
-        let (backoff_ms, now) = (policy.backoff_after(found.span.first_message(), attempts), self.catalog.time);
+        let backoff_ms = policy.backoff_after(found.span.first_message(), attempts);
+        let now = self.catalog.time;
         self.annotate(key, found.first)?.backoff_from = delay_ms.is_none().then_some(now);
         self.give_back(key, found, delay_ms.unwrap_or(backoff_ms), emit).map(|()| LeaseStatus::Retrying)
     }
@@ -194,7 +201,9 @@ impl Logs<'_> {
         self.change_errors(key, offset, |history| {
             history.deliveries = history.deliveries.saturating_add(1);
             history.attempts = history.attempts.saturating_add(is_attempt.into());
-            (history.last_error, history.is_suspect, attempts) = (error, false, history.attempts);
+            history.last_error = error;
+            history.is_suspect = false;
+            attempts = history.attempts;
         })?;
         Ok(attempts)
     }
@@ -214,7 +223,8 @@ impl Logs<'_> {
     /// Makes messages that were leased available again. `delay_ms` must be 0 unless there is only one.
     pub(super) fn return_to_queue(&mut self, key: u32, found: Located, delay_ms: u64) -> io::Result<()> {
         let run = self.index.run_of(&found)?;
-        let (priority, expires_at) = (run.priority(), run.expiry_of(found.span));
+        let priority = run.priority();
+        let expires_at = run.expiry_of(found.span);
         // The expiry timer passes over a message while it is leased.
         if expires_at.is_some_and(|deadline| deadline.remaining_ms(self.catalog.expiry_stamp()) <= 0) {
             return self.remove_first(key, found.first, found.last(), Some(ReleaseReason::Expired)).map(drop);
@@ -232,7 +242,8 @@ impl Logs<'_> {
             self.pass_slot(key, group)?;
         }
         let destination = self.catalog.destination_mut(key);
-        let (log, details) = (destination.log_id(), destination.details_mut());
+        let log = destination.log_id();
+        let details = destination.details_mut();
         details.retrying = details.retrying.saturating_add(1);
         let listed_in = self.timer_list(self.catalog.destinations.get(key).namespace);
         self.index.timers.insert(TimerKey::retry(at, log, found.first), Timer::Retry { priority, listed_in });
@@ -242,7 +253,8 @@ impl Logs<'_> {
     /// Removes a message from an inbox, and appends it again after `delay_ms`.
     fn return_to_inbox(&mut self, key: u32, found: Located, delay_ms: u64, emit: EffectSink<'_>) -> io::Result<()> {
         let destination = self.catalog.destinations.get(key);
-        let (log, history) = (destination.log_id(), destination.history(self.index, found.first)?);
+        let log = destination.log_id();
+        let history = destination.history(self.index, found.first)?;
         let backoff_from = destination.annotation(self.index, found.first)?.and_then(|it| it.backoff_from);
         if delay_ms > 0 && destination.details().retrying > 0 {
             // Replays and claims can put a message into an inbox twice, but the schedule has only one row for it.
@@ -282,8 +294,9 @@ impl Logs<'_> {
         if destination.routes_dead_letters() {
             return self.fail_by_routing(key, &found, DeathReason::DeliveryLimit, emit);
         }
-        let (namespace, origin, name) =
-            (destination.namespace, destination.address(), self.catalog.dead_letter_queue(destination));
+        let namespace = destination.namespace;
+        let origin = destination.address();
+        let name = self.catalog.dead_letter_queue(destination);
         let account = (namespace, destination.account);
         let History { deliveries, attempts, last_error: error, .. } =
             *destination.history(self.index, found.first)?.unwrap_or_default();
@@ -306,16 +319,20 @@ impl Logs<'_> {
 
     /// Counts and lists the last message of the queue at `target` by its task, if the destination at `key` is a queue.
     fn list_dead_letter(&mut self, key: u32, target: u32) -> io::Result<()> {
-        let (origin, holder) = (self.catalog.destinations.get(key), self.catalog.destinations.get(target));
+        let origin = self.catalog.destinations.get(key);
+        let holder = self.catalog.destinations.get(target);
         if origin.role != Role::Queue || !self.catalog.rules().describes_jobs() {
             return Ok(());
         }
-        let (log, job) = (holder.log_id(), self.message_at(target, holder.inbox.end())?);
+        let log = holder.log_id();
+        let job = self.message_at(target, holder.inbox.end())?;
         let task = self.index.task_of(&job)?;
         let list = task.as_ref().map(|task| dead_letter_list(&origin.name, task));
         let link = DeadJobLink { origin: origin.log_id(), id: job.span.first_message(), list };
-        let (applied, annotation) = (self.catalog.applied, self.annotate(target, job.first)?);
-        (annotation.dead_job, annotation.failed_in) = (Some(link), applied);
+        let applied = self.catalog.applied;
+        let annotation = self.annotate(target, job.first)?;
+        annotation.dead_job = Some(link);
+        annotation.failed_in = applied;
         if let Some((task, list)) = task.zip(list) {
             self.index.jobs.dead.insert([log.0, list, job.first], DeadJob);
             let stats = self.task_stats(key, &task)?;
@@ -337,7 +354,8 @@ impl Logs<'_> {
     ) -> io::Result<bool> {
         let queue = self.catalog.destinations.get(key);
         let annotation = queue.annotation(self.index, found.first)?.unwrap_or_default().into_owned();
-        let (history, bytes) = (annotation.history.unwrap_or_default(), self.index.bytes_of(&found)?);
+        let history = annotation.history.unwrap_or_default();
+        let bytes = self.index.bytes_of(&found)?;
         let origin = || self.catalog.destinations.resolve(queue.namespace, &history.dead_letter.as_ref()?.origin);
         let target = to.or_else(origin).filter(|to| *to != key && !self.catalog.is_full_itself(*to, bytes, 0));
         let target = target.filter(|_| !self.awaits_purge(key, found.first) && !annotation.lacks_dependencies);
@@ -356,15 +374,19 @@ impl Logs<'_> {
 
     /// Counts the last message of the queue at `target` as a dead letter of the destination at `key`, if that is a queue.
     fn charge_dead_letter(&mut self, key: u32, target: u32, bytes: u64) -> io::Result<()> {
-        let (origin, holder) = (self.catalog.destinations.get(key), self.catalog.destinations.get(target));
+        let origin = self.catalog.destinations.get(key);
+        let holder = self.catalog.destinations.get(target);
         if origin.role != Role::Queue || !self.catalog.rules().limits_dead_letters() {
             return Ok(());
         }
-        let (origin, log, offset) = (origin.log_id(), holder.log_id(), holder.inbox.end());
+        let origin = origin.log_id();
+        let log = holder.log_id();
+        let offset = holder.inbox.end();
         self.catalog.queue_mut(key)?.dead_letters_in = Some(log);
         self.annotate(target, offset)?.charge = Some((origin, bytes));
         let (count, size) = self.catalog.queue_mut(target)?.dead_letters_from.entry(origin).or_default();
-        (*count, *size) = (count.saturating_add(1), size.saturating_add(bytes));
+        *count = count.saturating_add(1);
+        *size = size.saturating_add(bytes);
         Ok(())
     }
 
@@ -380,9 +402,11 @@ impl Logs<'_> {
     ) -> io::Result<()> {
         let annotation = self.catalog.destinations.get(from).annotation(self.index, found.first)?;
         let annotation = annotation.unwrap_or_default().into_owned();
-        let (labels, Annotation { failures, lacks_dependencies, .. }) = ([annotation.labels()], annotation);
+        let labels = [annotation.labels()];
+        let Annotation { failures, lacks_dependencies, .. } = annotation;
         let span = Span { copy: CopyKind::Moved, ..found.span };
-        let (bytes, priority) = (self.index.bytes_of(&found)?, self.index.run_of(&found)?.priority());
+        let bytes = self.index.bytes_of(&found)?;
+        let priority = self.index.run_of(&found)?.priority();
         self.index.add_copy(&found, span.copy)?;
         self.remove_first(from, found.first, found.first, Some(reason))?;
         self.free_capacity(to, bytes, 0, emit)?;
@@ -390,7 +414,9 @@ impl Logs<'_> {
         let Offset(offset) = self.append(to, Arrival { span, bytes, priority, labels: &labels })?;
         let now = self.catalog.time;
         self.change_annotation(to, offset, |moved| {
-            (moved.moved_at, moved.failures, moved.lacks_dependencies) = (Some(now), failures, lacks_dependencies);
+            moved.moved_at = Some(now);
+            moved.failures = failures;
+            moved.lacks_dependencies = lacks_dependencies;
         })?;
         if history != History::default() {
             self.change_errors(to, offset, |empty| *empty = history)?;

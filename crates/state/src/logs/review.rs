@@ -105,7 +105,8 @@ impl Logs<'_> {
     fn continue_purge(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<bool> {
         let Destination { id: registration, role, inbox, .. } = self.catalog.destinations.get(key);
         let Some((mut from, to)) = self.catalog.destinations.get(key).details().purge else { return Ok(true) };
-        let (registration, is_inbox) = (*registration, *role == Role::Client);
+        let registration = *registration;
+        let is_inbox = *role == Role::Client;
         // An inbox's consumer may have received its prefetch window.
         let window_end = inbox
             .consumer
@@ -200,9 +201,11 @@ impl Logs<'_> {
     fn excess_part(&self, key: u32, found: Located) -> io::Result<Option<Located>> {
         let (messages, bytes) = self.catalog.excess(key);
         let run = self.index.run_of(&found)?;
-        let (mut count, mut freed) = (0, 0);
+        let mut count = 0;
+        let mut freed = 0;
         while count < found.count() && (count < messages || freed < bytes) {
-            (count, freed) = (count + 1, freed + counted_bytes(1, run.bytes_of(found.span.slice(count, 1))?));
+            freed += counted_bytes(1, run.bytes_of(found.span.slice(count, 1))?);
+            count += 1;
         }
         let last = found.first + count - 1;
         Ok(found.clamp(0, last))
@@ -214,8 +217,8 @@ impl Logs<'_> {
     }
 
     pub(crate) fn set_age_check(&mut self, key: u32, at: Option<Time>) -> io::Result<()> {
-        let (log, before) =
-            (self.catalog.destinations.get(key).log_id(), self.catalog.destinations.get(key).details().age_check);
+        let log = self.catalog.destinations.get(key).log_id();
+        let before = self.catalog.destinations.get(key).details().age_check;
         if before != at {
             self.catalog.destination_mut(key).details_mut().age_check = at;
             if let Some(before) = before {

@@ -63,7 +63,8 @@ impl Logs<'_> {
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
         let client = self.catalog.destinations.get(key);
-        let (log, from) = (client.log_id(), client.inbox.retained.from);
+        let log = client.log_id();
+        let from = client.inbox.retained.from;
         if self.catalog.inbox_settings(key).retain_ms != old_retain_ms {
             self.sweep(log, Sweep::RetentionTime { from }, emit)?;
         }
@@ -77,8 +78,10 @@ impl Logs<'_> {
         old: &QueueSettings,
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
-        let (log, grace_ms) = (self.catalog.destinations.get(key).log_id(), self.catalog.queue(key)?.settings.grace_ms);
-        let (now, queue) = (self.catalog.time, self.catalog.queue_mut(key)?);
+        let log = self.catalog.destinations.get(key).log_id();
+        let grace_ms = self.catalog.queue(key)?.settings.grace_ms;
+        let now = self.catalog.time;
+        let queue = self.catalog.queue_mut(key)?;
         if queue.settings.rate_limit != old.rate_limit {
             queue.bucket.convert(old.rate_limit, queue.settings.rate_limit, now);
             queue.refunds = Default::default();
@@ -162,7 +165,8 @@ impl Logs<'_> {
     ) -> io::Result<Option<Sweep>> {
         while let Some(&current) = LIMITED_ROLES.get(usize::from(role)) {
             let Some(key) = self.catalog.destinations.next_with_role(current, after.as_ref()) else {
-                (role, after) = (role + 1, None);
+                role += 1;
+                after = None;
                 continue;
             };
             if !self.take_sweep_budget() {
@@ -318,8 +322,9 @@ impl Logs<'_> {
     /// A leased message is left to its consumer, and meets the policy if that attempt fails.
     fn sweep_queue_retries(&mut self, key: u32, mut from: u64, emit: EffectSink<'_>) -> io::Result<Option<Sweep>> {
         let queue = self.catalog.destinations.get(key);
-        let (log, policy, last) =
-            (queue.log_id(), queue.retry_policy().clone(), queue.details().annotated.last_history);
+        let log = queue.log_id();
+        let policy = queue.retry_policy().clone();
+        let last = queue.details().annotated.last_history;
         while let Some(found) = self.first_unleased(key, from, last)?.map(Located::head) {
             if !self.take_sweep_budget() {
                 return Ok(Some(Sweep::Retries { from }));
@@ -348,7 +353,8 @@ impl Logs<'_> {
     /// A message that is back in the inbox may have been delivered, and meets the policy if that attempt fails.
     fn sweep_inbox_retries(&mut self, key: u32, mut from: u64, emit: EffectSink<'_>) -> io::Result<Option<Sweep>> {
         let client = self.catalog.destinations.get(key);
-        let (LogId(log), policy) = (client.log_id(), client.retry_policy().clone());
+        let LogId(log) = client.log_id();
+        let policy = client.retry_policy().clone();
         while self.catalog.destinations.get(key).details().retrying > 0
             && let Some((row, due)) = self.index.due.first([log, from], [log, u64::MAX])?.map(|it| (it.0, *it.1))
         {

@@ -14,7 +14,8 @@ use crate::index::store::inconsistent;
 impl Logs<'_> {
     /// Whether a group may give out one more slot, apart from the `own` one of the job that asks.
     fn has_free_slot(&self, key: u32, group: u64, own: Slot) -> io::Result<bool> {
-        let (log, queue) = (self.catalog.destinations.get(key).log_id(), self.catalog.queue(key)?);
+        let log = self.catalog.destinations.get(key).log_id();
+        let queue = self.catalog.queue(key)?;
         let Some(limit) = queue.settings.group_concurrency_limit else { return Ok(true) };
         Ok(!matches!(queue.jobs.regrouping, Some(Regrouping::Block(..)))
             && self.index.jobs.held_slots(log, group)?.saturating_sub((own == Slot::Held).into()) < limit)
@@ -54,7 +55,8 @@ impl Logs<'_> {
         let log = self.catalog.destinations.get(key).log_id();
         let annotation = self.index.annotations.get_mut([log.0, offset])?;
         let annotation = annotation.ok_or_else(|| inconsistent("an annotation is missing"))?;
-        let (group, before) = (annotation.group, std::mem::replace(&mut annotation.slot, slot));
+        let group = annotation.group;
+        let before = std::mem::replace(&mut annotation.slot, slot);
         self.index.leave_slot(log, offset, group, before)?;
         match slot {
             Slot::Held => self.index.jobs.count_slot(log, group, 1)?,

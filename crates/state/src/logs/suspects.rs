@@ -28,12 +28,14 @@ struct Isolation {
 
 impl Logs<'_> {
     fn isolation(&self, key: u32) -> Isolation {
-        let (consumers, mut elsewhere) = (&self.catalog.consumers, BTreeSet::new());
+        let consumers = &self.catalog.consumers;
+        let mut elsewhere = BTreeSet::new();
         if !self.catalog.rules().isolates_by_halving() {
             return Isolation { free: usize::MAX, elsewhere };
         }
         let processes = BTreeSet::from_iter(consumers.isolating().filter_map(|it| it.process()));
-        let (mut connected, mut isolating) = (0, 0);
+        let mut connected = 0;
+        let mut isolating = 0;
         for (id, consumer) in consumers.connected(self.catalog.destinations.get(key).log_id()) {
             connected += 1;
             if consumer.is_isolating {
@@ -81,7 +83,8 @@ impl Logs<'_> {
             return Ok(());
         }
         let unable = self.unable_to_isolate(key)?;
-        let (consumers, Isolation { free, elsewhere }) = (&self.catalog.consumers, self.isolation(key));
+        let consumers = &self.catalog.consumers;
+        let Isolation { free, elsewhere } = self.isolation(key);
         let in_turn = self.catalog.takers(key).map(|(_, id)| id);
         let idle = in_turn.filter(|id| consumers.get(*id).is_some_and(|it| it.held == 0) && !elsewhere.contains(id));
         for id in Vec::from_iter(idle.filter(|id| !unable.contains(id)).take(free)) {
@@ -110,8 +113,10 @@ impl Logs<'_> {
             self.grant(key, taken, lane, offsets.start..offsets.start + 1, emit)?;
         }
         taken.consumer.is_isolating = true;
-        let (now, queue) = (self.catalog.time, self.catalog.queue_mut(key)?);
-        (queue.suspects_since, queue.has_served_suspect) = (now, true);
+        let now = self.catalog.time;
+        let queue = self.catalog.queue_mut(key)?;
+        queue.suspects_since = now;
+        queue.has_served_suspect = true;
         Ok(())
     }
 
@@ -121,7 +126,8 @@ impl Logs<'_> {
         if self.catalog.queue(key)?.suspects == 0 {
             return Ok((false, None));
         }
-        let (Isolation { free, elsewhere }, unable) = (self.isolation(key), self.unable_to_isolate(key)?);
+        let Isolation { free, elsewhere } = self.isolation(key);
+        let unable = self.unable_to_isolate(key)?;
         let connected = self.catalog.consumers.connected(self.catalog.destinations.get(key).log_id());
         let receiving = Vec::from_iter(connected.filter(|(id, it)| it.is_receiving() && !elsewhere.contains(id)));
         let has_others = receiving.len() > 1 && self.catalog.rules().isolates_by_halving();

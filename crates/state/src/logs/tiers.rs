@@ -23,7 +23,8 @@ impl Logs<'_> {
         if !self.can_tier(key, object) {
             return Ok(());
         }
-        let (mut tier, mut runs) = (self.catalog.destinations.get(key).tier(), Vec::new());
+        let mut tier = self.catalog.destinations.get(key).tier();
+        let mut runs = Vec::new();
         let total = tier.total;
         while let Some(found) =
             self.catalog.destinations.get(key).inbox.log.first(&self.index.spans, 0, object.last.0)?
@@ -31,7 +32,8 @@ impl Logs<'_> {
             let run = self.describe_run(key, &found)?;
             tier.last_with_key = self.last_with_key(key, &found)?.unwrap_or(tier.last_with_key);
             if tier.messages == 0 {
-                (tier.floor, tier.oldest) = (run.first - 1, run.entered_at);
+                tier.floor = run.first - 1;
+                tier.oldest = run.entered_at;
             }
             tier.messages = tier.messages.saturating_add(run.count());
             tier.bytes = tier.bytes.saturating_add(run.bytes());
@@ -115,23 +117,29 @@ impl Logs<'_> {
     /// Removes the oldest run, or for a size limit as much of it as is in excess.
     fn remove_first_tiered(&mut self, key: u32, reason: ReleaseReason) -> io::Result<()> {
         let destination = self.catalog.destinations.get(key);
-        let (log, mut tier) = (destination.log_id(), destination.tier());
+        let log = destination.log_id();
+        let mut tier = destination.tier();
         let run = self.index.tiered.run_at(log, tier.floor.saturating_add(1))?.ok_or_else(missing_row)?;
         let excess = if reason == ReleaseReason::Dropped { self.catalog.excess(key) } else { (u64::MAX, 0) };
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         while count < run.count() && (count < excess.0 || counted_bytes(count, bytes) < excess.1) {
-            (count, bytes) = (count + 1, bytes + u64::from(run.sizes[count as usize]));
+            bytes += u64::from(run.sizes[count as usize]);
+            count += 1;
         }
         self.index.tiered.remove_first(log, run.first, count)?;
         let last = run.first + count - 1;
-        (tier.messages, tier.bytes) = (tier.messages.saturating_sub(count), tier.bytes.saturating_sub(bytes));
+        tier.messages = tier.messages.saturating_sub(count);
+        tier.bytes = tier.bytes.saturating_sub(bytes);
         if tier.messages > 0 {
             let next = self.index.tiered.run_at(log, last + 1)?.ok_or_else(missing_row)?;
-            (tier.floor, tier.oldest) = (next.first - 1, next.entered_at);
+            tier.floor = next.first - 1;
+            tier.oldest = next.entered_at;
         }
         self.count_ended(key, reason, count);
         if let Some(topic) = &mut self.catalog.destination_mut(key).details_mut().topic {
-            (topic.tier, topic.trimmed) = (tier, topic.trimmed.max(last));
+            topic.tier = tier;
+            topic.trimmed = topic.trimmed.max(last);
         }
         Ok(())
     }

@@ -102,7 +102,15 @@ pub(super) struct OpenRow {
 impl<'a> Logs<'a> {
     /// Starts an entry with its full budget.
     pub(crate) fn new(catalog: &'a mut Catalog, index: &'a mut Index, budget: EntryBudget, is_behind: bool) -> Self {
-        let (work, step, reports, to_review, appended, ended, open_row, acked_nodes, ending_lease) = Default::default();
+        let work = Default::default();
+        let step = Default::default();
+        let reports = Default::default();
+        let to_review = Default::default();
+        let appended = Default::default();
+        let ended = Default::default();
+        let open_row = Default::default();
+        let acked_nodes = Default::default();
+        let ending_lease = Default::default();
         Self {
             catalog,
             index,
@@ -208,7 +216,8 @@ impl<'a> Logs<'a> {
     /// The key of an account's anonymous sender, which is added if it is missing.
     pub(crate) fn ensure_anonymous(&mut self, account: (NamespaceId, Principal)) -> u32 {
         self.catalog.destinations.anonymous_key(account.1).unwrap_or_else(|| {
-            let (id, name) = (self.spare_id(), Name::new(ANONYMOUS).expect("the constant is a valid name"));
+            let id = self.spare_id();
+            let name = Name::new(ANONYMOUS).expect("the constant is a valid name");
             self.catalog.add_destination(id, Role::Anonymous, account, name)
         })
     }

@@ -79,7 +79,8 @@ impl StateMachine {
 
     /// The label and the number of leases of each consumer of a queue that has received them without a connection.
     pub fn receivers(&self, namespace: NamespaceId, queue: &str) -> impl Iterator<Item = (&ConsumerLabel, u64)> {
-        let (destinations, consumers) = (&self.catalog.destinations, &self.catalog.consumers);
+        let destinations = &self.catalog.destinations;
+        let consumers = &self.catalog.consumers;
         let log = destinations.queue_key(namespace, queue).map(|key| destinations.get(key).log_id());
         let all = log.into_iter().flat_map(|log| consumers.of_queue(log, Id(0))).filter_map(|id| consumers.get(id));
         all.filter(|it| !it.attachment.is_pushed && it.held > 0).map(|it| (&it.label, it.held))
@@ -121,7 +122,8 @@ impl StateMachine {
 
     /// Counts over the whole state, including internal objects.
     pub fn totals(&self) -> Totals {
-        let (counts, timers) = (&self.index.counts, &self.index.timers);
+        let counts = &self.index.counts;
+        let timers = &self.index.timers;
         Totals {
             clients: self.catalog.destinations.count(Role::Client) + self.catalog.destinations.count(Role::ReplyInbox),
             producers: self.catalog.producers.len(),
@@ -157,7 +159,8 @@ impl StateMachine {
 
     /// Whether an equal declaration of a queue or an exchange would let its dead-letter or alternate exchange act for `actor` too.
     pub fn lacks_declarer(&self, actor: &Actor, of: &BindingTarget) -> bool {
-        let (catalog, acting) = (&self.catalog, &Acting::new(actor.clone()));
+        let catalog = &self.catalog;
+        let acting = &Acting::new(actor.clone());
         match of {
             BindingTarget::Exchange(name) => catalog.exchange_declarers_with(acting, name).is_some(),
             BindingTarget::Queue(name) => catalog

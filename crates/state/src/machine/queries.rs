@@ -602,7 +602,8 @@ impl StateMachine {
             Delivered::Cursor { .. } => None,
         };
         let freed = acked.map_or(0, |run| u64::from(run.deliveries.first.content_bytes) + MESSAGE_OVERHEAD_BYTES);
-        let (mut budget, mut most) = (WorkLimits::default().budget(), 1);
+        let mut budget = WorkLimits::default().budget();
+        let mut most = 1;
         let stored = operation.results.iter().map(|result| {
             let copies = match &result.to {
                 // The gate cannot continue later, so it estimates the topics that are beyond one budget.

@@ -127,10 +127,12 @@ impl StateMachine {
             effect(emitted);
         });
         if std::mem::take(&mut self.catalog.is_resuming) {
-            (self.catalog.paused_at, self.index.timers.is_paused) = (None, false);
+            self.catalog.paused_at = None;
+            self.index.timers.is_paused = false;
         }
         if applied.is_err() {
-            (self.catalog.applied, self.failed) = (previous, true);
+            self.catalog.applied = previous;
+            self.failed = true;
         } else if let Some(hasher) = hasher {
             let Counts { backlog, backlog_bytes, messages, counters, .. } = self.index.counts;
             let totals = (backlog, backlog_bytes, messages, counters);
@@ -234,7 +236,8 @@ impl StateMachine {
         if self.catalog.servers.bootstrap(members, settings.unwrap_or_default().feature_level)
             && let Some(InitialSettings { quotas, feature_level, max_voters }) = settings
         {
-            (self.catalog.quotas, self.catalog.feature_level) = (quotas, feature_level);
+            self.catalog.quotas = quotas;
+            self.catalog.feature_level = feature_level;
             self.catalog.servers.max_voters = max_voters;
         }
     }
@@ -302,7 +305,8 @@ mod tests {
 
     /// Applies one frame, and returns why the state machine halted if it did.
     fn apply_frame(state: &mut StateMachine, replica_id: u64, scope: Scope, frames: BytesMut) -> Option<Unsupported> {
-        let (origin, index) = (Origin { replica_id, boot: 1 }, state.applied() + 1);
+        let origin = Origin { replica_id, boot: 1 };
+        let index = state.applied() + 1;
         let sequence = state.last_sequence(origin) + 1;
         let header = BatchHeader {
             scope,
@@ -313,7 +317,8 @@ mod tests {
             formed_at: Some(Time(u64::MAX)),
         };
         let batch = Batch { header, frames: frames.freeze() };
-        let (required, entry) = (crate::required_level(&batch), encode_entry(Time(0), &[batch]));
+        let required = crate::required_level(&batch);
+        let entry = encode_entry(Time(0), &[batch]);
         let ApplyError::Unsupported(reason) = state.apply_entry(index, &entry, &mut |_| {}).err()? else {
             panic!("another error");
         };
@@ -373,8 +378,9 @@ mod tests {
 
     #[test]
     fn command_above_the_level_halts_the_state_machine() {
-        let (request_id, producer, change) =
-            (1, Id(1), SessionChange::Unsubscribe(Source::Queue(Name::new("a").unwrap())));
+        let request_id = 1;
+        let producer = Id(1);
+        let change = SessionChange::Unsubscribe(Source::Queue(Name::new("a").unwrap()));
         let mut frames = BytesMut::new();
         Command::UpdateSession { request_id, producer, change }.put(&mut frames, b"");
         let header = BatchHeader {
@@ -412,7 +418,9 @@ mod tests {
         let key = records::key(Kind::Meta, &[]);
         let meta = |feature_level| {
             let state = StateMachine::new();
-            let (time, quotas, id_base) = (state.stamp(), state.catalog.quotas, state.catalog.id_base);
+            let time = state.stamp();
+            let quotas = state.catalog.quotas;
+            let id_base = state.catalog.id_base;
             let record = MetaRecord {
                 sweep: None,
                 max_voters: Default::default(),

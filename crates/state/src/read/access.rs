@@ -56,9 +56,11 @@ pub(super) fn tokens<'a>(
     after: &Option<(Name, TokenId)>,
     limit: u32,
 ) -> Scan<'a, Page<TokenInfo>> {
-    let (mut page, id) = (PartialPage::new(after, capped(limit)), grants.namespace());
+    let mut page = PartialPage::new(after, capped(limit));
+    let id = grants.namespace();
     Scan::new(move |reader, step| {
-        let (access, after) = (&reader.catalog.access, page.after());
+        let access = &reader.catalog.access;
+        let after = page.after();
         let namespace = access.namespaces.get(&id).ok_or_else(|| not_found(AccessKind::Namespace, id.0))?;
         if let Some(missing) = only.filter(|user| !namespace.users.contains_key(*user)) {
             return Err(not_found(AccessKind::User, missing).into());

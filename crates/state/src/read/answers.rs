@@ -43,7 +43,8 @@ impl Reader<'_> {
         now: Time,
         max_bytes: usize,
     ) -> Result<(Answer, Vec<PendingRun>), RequestError> {
-        let (now, namespace) = (now.max(self.catalog.time), grants.namespace());
+        let now = now.max(self.catalog.time);
+        let namespace = grants.namespace();
         let answer = match query {
             Query::Access(query) => Answer::Access(self.answer_access(grants, query)?),
             Query::Queue(name) if self.is_unused_dead_letter_queue(namespace, name) => {
@@ -83,13 +84,15 @@ impl Reader<'_> {
                 let last = self.index.chains.get(chain_key(topic.log_id(), xxh3_128(key.as_bytes())))?;
                 let may_be_tiered = topic.tier().last_with_key > topic.floor();
                 let missing = if may_be_tiered { ErrorCode::Tiered } else { ErrorCode::NoSuchKey };
-                let (ChainEnd(offset), mut page) = (*last.ok_or(missing)?, MessagePage::answer(1, max_bytes));
+                let ChainEnd(offset) = *last.ok_or(missing)?;
+                let mut page = MessagePage::answer(1, max_bytes);
                 self.add_range(&mut page, topic, offset, offset)?;
                 return Ok((Answer::LastWithKey, page.runs));
             }
             Query::Releases { after, limit } => Answer::Releases(self.catalog.releases.page(grants, *after, *limit)),
             Query::Schedule(name) => {
-                let (caller, found) = (Principal::of(grants.actor()), self.catalog.schedules.find(namespace, name));
+                let caller = Principal::of(grants.actor());
+                let found = self.catalog.schedules.find(namespace, name);
                 let found = found.filter(|(_, stored)| stored.is_visible(caller, grants));
                 let (_, stored) = found.ok_or_else(|| ErrorCode::NoSuchSchedule { name: name.clone() })?;
                 Answer::Schedule(Box::new(schedule_info(stored, stored.may_change(caller, grants))))
@@ -112,10 +115,11 @@ impl Reader<'_> {
                     .catalog
                     .destinations
                     .get(self.catalog.destinations.client_key_of(namespace, name).ok_or(ErrorCode::NotRegistered)?);
-                let (retry, dead_letter_queue) =
-                    (client.retry_policy().clone(), self.catalog.dead_letter_queue(client));
+                let retry = client.retry_policy().clone();
+                let dead_letter_queue = self.catalog.dead_letter_queue(client);
                 let (settings, retained) = self.inbox_settings_of(namespace, name).ok_or(ErrorCode::NotRegistered)?;
-                let (registration, stats) = (client.id, self.stats(client, now)?);
+                let registration = client.id;
+                let stats = self.stats(client, now)?;
                 Answer::Inbox(Box::new(InboxInfo { registration, settings, retained, retry, dead_letter_queue, stats }))
             }
             Query::Topic(name) => {
@@ -150,7 +154,8 @@ impl Reader<'_> {
             }
             Query::Retained { client, after, limit } => {
                 self.check_inbox_reader(grants, client)?;
-                let (from, limit) = (Offset(after.0.saturating_add(1)), HTTP_INBOX_MESSAGES_MAX.min(*limit as usize));
+                let from = Offset(after.0.saturating_add(1));
+                let limit = HTTP_INBOX_MESSAGES_MAX.min(*limit as usize);
                 let found = self.retained(namespace, client, from, limit, max_bytes)?;
                 let (registration, runs, more) = found.ok_or(ErrorCode::NotRegistered)?;
                 return Ok((Answer::Retained { registration, more }, runs));
@@ -208,7 +213,9 @@ impl Reader<'_> {
         if let Some(queue) = destination.queue() {
             let consumers = self.catalog.consumers.subscribed(destination.log_id());
             let consumers = consumers.filter_map(|id| self.catalog.consumers.get(id)?.server()).count() as u32;
-            let (ready, in_flight, blocked) = (destination.ready(), queue.in_flight, queue.blocked);
+            let ready = destination.ready();
+            let in_flight = queue.in_flight;
+            let blocked = queue.blocked;
             return Ok(Stats { ready, in_flight, blocked, consumers, ..common });
         }
         let consumer = inbox.consumer.as_ref().filter(|consumer| consumer.is_receiving());
@@ -227,8 +234,8 @@ impl Reader<'_> {
     }
 
     pub(super) fn queue_info(&self, destination: &Destination, now: Time) -> io::Result<QueueInfo> {
-        let (queue, dead_letter_queue) =
-            (destination.queue().ok_or_else(not_a_queue)?, self.catalog.dead_letter_queue(destination));
+        let queue = destination.queue().ok_or_else(not_a_queue)?;
+        let dead_letter_queue = self.catalog.dead_letter_queue(destination);
         let dead_letters = self.backlog_of_queue(destination.namespace, &dead_letter_queue);
         Ok(QueueInfo {
             name: destination.name.clone(),
@@ -296,12 +303,13 @@ impl Reader<'_> {
         cursor: &Cursor,
         now: Time,
     ) -> io::Result<CursorInfo> {
-        let (mut counters, mut rates) = (cursor.meter.counters(), cursor.meter.rates(now));
+        let mut counters = cursor.meter.counters();
+        let mut rates = cursor.meter.rates(now);
         let ready = topic.count_after(self.index, cursor.position)?;
         counters.received = counters.acked.saturating_add(ready);
         rates.received_per_minute = topic.meter.rates(now).received_per_minute;
-        let (oldest_age_ms, consumers) =
-            (self.age_after(topic, cursor.position, now)?, cursor.consumer.is_some().into());
+        let oldest_age_ms = self.age_after(topic, cursor.position, now)?;
+        let consumers = cursor.consumer.is_some().into();
         Ok(CursorInfo {
             name: name.clone(),
             bookmark: Bookmark { log: topic.id, after: Offset(cursor.position) },
@@ -346,7 +354,8 @@ impl Reader<'_> {
         Offset(mut after): Offset,
         mut page: MessagePage,
     ) -> io::Result<(Answer, Vec<PendingRun>)> {
-        let (queue, mut states) = (self.catalog.destinations.get(key), Vec::new());
+        let queue = self.catalog.destinations.get(key);
+        let mut states = Vec::new();
         let more = loop {
             let next = queue.inbox.log.first(&self.index.spans, after.saturating_add(1), u64::MAX)?;
             let Some(Located { first, .. }) = next else { break false };
@@ -395,7 +404,8 @@ pub(super) fn missed(topic: &Destination, position: u64) -> u64 {
 pub(super) fn schedule_info(stored: &StoredSchedule, with_content: bool) -> ScheduleInfo {
     let mut schedule = stored.schedule.clone();
     if !with_content {
-        (schedule.headers, schedule.payload) = Default::default();
+        schedule.headers = Default::default();
+        schedule.payload = Default::default();
     }
     ScheduleInfo { name: stored.name.clone(), schedule, status: stored.status.clone(), next: Vec::new() }
 }

@@ -11,10 +11,12 @@ use crate::entry::actor::Principal;
 
 /// Lists the caller's own connections, or all in its namespace if it may monitor every client.
 pub(super) fn list(grants: &Grants, after: Option<ConnectionId>, limit: u32) -> Scan<'_, Page<ConnectionInfo>> {
-    let (mut page, caller) = (PartialPage::new(&after, capped(limit)), Principal::of(grants.actor()));
+    let mut page = PartialPage::new(&after, capped(limit));
+    let caller = Principal::of(grants.actor());
     let shows_all = grants.includes(&Permission::on_all(Action::Monitor, Kind::Client));
     Scan::new(move |reader, step| {
-        let (catalog, base) = (reader.catalog, reader.catalog.id_base);
+        let catalog = reader.catalog;
+        let base = reader.catalog.id_base;
         let all = catalog.connections.in_namespace(grants.namespace(), page.after().map(|id| base.strip(id)));
         page.fill(step, all.map(|it| (base.apply(it.0), it)), |(id, connection), step| {
             if !shows_all && connection.owner != caller {

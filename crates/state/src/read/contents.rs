@@ -72,15 +72,17 @@ impl ContentCache {
         message: &Located,
         details: &mut JobDetails,
     ) -> Result<bool, ScanStop> {
-        let (id, run) = (message.span.run, reader.index.run_of(message)?);
+        let id = message.span.run;
+        let run = reader.index.run_of(message)?;
         let position = run.indexes(message.span)?.start;
         details.sent_at = Some(run.timestamp);
         if self.accepts_summaries && run.has_summaries && message.inline.is_none() {
             let row = reader.index.jobs.summaries.get([id.0, (position / SUMMARIES_PER_ROW) as u64])?;
             let summary = row.and_then(|row| row.get(position % SUMMARIES_PER_ROW));
             let summary = summary.ok_or_else(|| inconsistent("a job has no summary"))?;
-            (details.task, details.arguments, details.payload_bytes) =
-                (summary.task, summary.arguments, summary.payload_bytes);
+            details.task = summary.task;
+            details.arguments = summary.arguments;
+            details.payload_bytes = summary.payload_bytes;
             return Ok(true);
         }
         let loaded = match (&message.inline, self.last.take()) {
@@ -94,7 +96,8 @@ impl ContentCache {
             content.zip(has_text.get(position)).ok_or_else(|| inconsistent("the contents of a run are too short"))?;
         let (task, payload) = task_and_payload(content);
         details.task = task.and_then(|task| Name::new(task).ok());
-        (details.arguments, details.payload_bytes) = (contents.slice_ref(payload), payload.len() as u32);
+        details.arguments = contents.slice_ref(payload);
+        details.payload_bytes = payload.len() as u32;
         Ok(*has_text)
     }
 
@@ -107,7 +110,9 @@ impl ContentCache {
         {
             return Ok(loaded?);
         }
-        let (read, sizes, text) = (reader.index.contents_reader(id, run), run.sizes.clone(), self.text.clone());
+        let read = reader.index.contents_reader(id, run);
+        let sizes = run.sizes.clone();
+        let text = self.text.clone();
         let load = move || read().map(|contents| LoadedRun::new(id, contents, &sizes, text.as_deref()));
         let bytes = run.sizes.total();
         if bytes <= LOCKED_READ_BYTES_MAX {

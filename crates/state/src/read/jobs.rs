@@ -63,7 +63,8 @@ impl Reader<'_> {
         let (mut details, _) = self.describe_job(key, found, cache)?;
         details.arguments =
             Bytes::copy_from_slice(start_of(&details.arguments, if may_read { SHOWN_PAYLOAD_BYTES_MAX } else { 0 }));
-        let (row, mut from) = ([self.catalog.destinations.get(key).log_id().0, job.id.0], 0);
+        let row = [self.catalog.destinations.get(key).log_id().0, job.id.0];
+        let mut from = 0;
         for _ in 0..DEPENDENTS_SHOWN_MAX {
             let Some([log, id]) = self.index.jobs.first_dependent(row, from)? else { break };
             let queue = self.catalog.owner_of(LogId(log)).map(|key| self.catalog.destinations.get(key));
@@ -82,7 +83,8 @@ impl Reader<'_> {
         job: FoundJob,
         cache: &mut ContentCache,
     ) -> Result<(JobDetails, bool), ScanStop> {
-        let (queue, mut details) = (self.catalog.destinations.get(key), JobDetails::new(job.info));
+        let queue = self.catalog.destinations.get(key);
+        let mut details = JobDetails::new(job.info);
         if self.catalog.queue(key)?.jobs.relation_bytes > 0 {
             let node = self.index.jobs.nodes.get([queue.log_id().0, details.info.id.0])?;
             details.wait = node.and_then(|node| node.waiter).map(|waiter| waiter.progress);
@@ -91,9 +93,11 @@ impl Reader<'_> {
             Place::Ended(ended) => {
                 details.replaced_by = ended.replaced_by;
                 if let Some(kept) = ended.details.map(|kept| *kept) {
-                    (details.sent_at, details.history, details.task) =
-                        (Some(kept.sent_at), kept.history, kept.summary.task);
-                    (details.arguments, details.payload_bytes) = (kept.summary.arguments, kept.summary.payload_bytes);
+                    details.sent_at = Some(kept.sent_at);
+                    details.history = kept.history;
+                    details.task = kept.summary.task;
+                    details.arguments = kept.summary.arguments;
+                    details.payload_bytes = kept.summary.payload_bytes;
                 }
                 let has_text = cache.has_text(&details.arguments);
                 return Ok((details, has_text));
@@ -118,7 +122,9 @@ impl Reader<'_> {
     }
 
     pub(super) fn tasks(&self, key: u32, now: Time) -> io::Result<Vec<TaskStats>> {
-        let (LogId(log), mut next, mut tasks) = (self.catalog.destinations.get(key).log_id(), Some(0), Vec::new());
+        let LogId(log) = self.catalog.destinations.get(key).log_id();
+        let mut next = Some(0);
+        let mut tasks = Vec::new();
         while let Some(from) = next
             && let Some(([_, hash], stats)) = self.index.jobs.tasks.first([log, from], [log, u64::MAX])?
         {
@@ -136,7 +142,8 @@ impl Reader<'_> {
         DependsOn(job @ [log, id]): DependsOn,
         with_result: bool,
     ) -> io::Result<Dependency> {
-        let (node, key) = (self.index.jobs.node(job)?, self.catalog.owner_of(LogId(log)));
+        let node = self.index.jobs.node(job)?;
+        let key = self.catalog.owner_of(LogId(log));
         // The node has all that there is to say about most dependencies.
         let found = key
             .filter(|_| node.ended != Some(JobState::Acked))
@@ -181,7 +188,8 @@ pub(super) fn dependencies<'a>(
 ) -> Scan<'a, Page<Dependency>> {
     let mut items = Vec::new();
     Scan::new(move |reader, step| {
-        let (key, id) = (reader.catalog.queue_key(grants.namespace(), &job.queue)?, job.id);
+        let key = reader.catalog.queue_key(grants.namespace(), &job.queue)?;
+        let id = job.id;
         let LogId(log) = reader.catalog.destinations.get(key).log_id();
         let Some(node) =
             reader.index.jobs.nodes.get([log, id.0])?.filter(|it| it.waiter.is_some_and(|it| it.removed == 0))
@@ -205,7 +213,8 @@ pub(super) fn dependencies<'a>(
             if items.len() == capped(limit) || (bytes > bytes_left && !items.is_empty()) {
                 break true;
             }
-            (position, bytes_left) = (position.saturating_add(1), bytes_left.saturating_sub(bytes));
+            position = position.saturating_add(1);
+            bytes_left = bytes_left.saturating_sub(bytes);
             items.push(item);
         };
         Ok(Page { items: std::mem::take(&mut items), more })
@@ -216,7 +225,8 @@ pub(super) fn dependencies<'a>(
 pub(super) fn queues_with(grants: &Grants, id: MessageId) -> Scan<'_, Page<Name>> {
     let mut page = PartialPage::new(&None, capped(u32::MAX));
     Scan::new(move |reader, step| {
-        let (after, catalog) = (page.after(), reader.catalog);
+        let after = page.after();
+        let catalog = reader.catalog;
         let queues = catalog.destinations.queues_after(grants.namespace(), after.as_ref());
         page.fill(step, queues.map(|it| (it.name.clone(), it)), |queue, step| {
             step.spend(LOOKUP_UNITS + 2 * grants.check_units(&queue.name));

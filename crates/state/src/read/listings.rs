@@ -105,7 +105,8 @@ fn queues<'a>(grants: &'a Grants, after: &Option<Name>, limit: u32, now: Time) -
 fn topics<'a>(grants: &'a Grants, after: &Option<Name>, limit: u32) -> Scan<'a, Page<TopicInfo>> {
     let mut page = PartialPage::new(after, capped_names(limit));
     Scan::new(move |reader, step| {
-        let (after, destinations) = (page.after(), &reader.catalog.destinations);
+        let after = page.after();
+        let destinations = &reader.catalog.destinations;
         let topics = reader.catalog.topics.after(grants.namespace(), after.as_ref());
         page.fill(step, topics.map(|it| (it.name.clone(), it)), |topic, step| {
             Ok(step.shows_topic(grants, &topic.name).then(|| TopicInfo {
@@ -125,7 +126,8 @@ pub(super) fn shows_schedule(grants: &Grants, caller: Principal, stored: &Stored
 }
 
 fn schedules<'a>(grants: &'a Grants, after: &Option<Name>, limit: u32) -> Scan<'a, Page<ScheduleInfo>> {
-    let (mut page, caller) = (PartialPage::new(after, capped(limit)), Principal::of(grants.actor()));
+    let mut page = PartialPage::new(after, capped(limit));
+    let caller = Principal::of(grants.actor());
     Scan::new(move |reader, step| {
         let after = page.after();
         let schedules = reader.catalog.schedules.after(grants.namespace(), after.as_ref());
@@ -160,9 +162,11 @@ fn subscribers<'a>(
     after: Option<RegistrationId>,
     limit: u32,
 ) -> Scan<'a, Page<Subscriber>> {
-    let (mut page, mut unchecked) = (PartialPage::new(&after, capped_names(limit)), after);
+    let mut page = PartialPage::new(&after, capped_names(limit));
+    let mut unchecked = after;
     Scan::new(move |reader, step| {
-        let (topics, destinations) = (&reader.catalog.topics, &reader.catalog.destinations);
+        let topics = &reader.catalog.topics;
+        let destinations = &reader.catalog.destinations;
         let topic = topics.id_of(grants.namespace(), topic).and_then(|id| topics.get(id));
         let topic = topic.ok_or(ErrorCode::NoSuchTopic)?;
         // A restore renews all ids, so an unknown one says nothing about where the previous page ended.
@@ -193,8 +197,10 @@ fn scheduled<'a>(
     start: Option<(u64, u64)>,
     mut page: MessagePage,
 ) -> Scan<'a, (Answer, Vec<PendingRun>)> {
-    let (namespace, mut from) = (grants.namespace(), start.map_or([0; 2], <[u64; 2]>::from));
-    let (mut items, mut skipped) = (Vec::new(), 0);
+    let namespace = grants.namespace();
+    let mut from = start.map_or([0; 2], <[u64; 2]>::from);
+    let mut items = Vec::new();
+    let mut skipped = 0;
     Scan::new(move |reader, step| {
         let only = to.map(|to| reader.catalog.schedule_of(namespace, to)).transpose()?;
         let (first, last) = only.map_or(([0; 2], [u64::MAX; 2]), |only| ([only, 0], [only, u64::MAX]));
@@ -223,7 +229,8 @@ fn scheduled<'a>(
             // A destination that was deleted may still be losing its messages.
             let Some(to) = to.filter(|to| may_read(grants, to)) else {
                 let Some(following) = schedule.checked_add(1) else { break None };
-                (from, skipped) = ([following, 0], skipped + 1);
+                from = [following, 0];
+                skipped += 1;
                 if skipped == SKIPPED_PER_PAGE_MAX {
                     break Some(from.into());
                 }

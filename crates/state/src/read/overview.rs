@@ -131,12 +131,16 @@ impl<'a> Scan<'a, ()> {
         now: Time,
         mut visit: impl FnMut(Summary<'_>) + Send + 'a,
     ) -> Self {
-        let (namespace, mut from) = (grants.namespace(), only.cloned().map_or(Bound::Unbounded, Bound::Included));
+        let namespace = grants.namespace();
+        let mut from = only.cloned().map_or(Bound::Unbounded, Bound::Included);
         let is_wanted = move |name: &Name| only.is_none_or(|only| only == name);
         // The topic whose cursors are being read, and those that were.
-        let (mut current, mut cursors) = (None, Vec::new());
+        let mut current = None;
+        let mut cursors = Vec::new();
         Scan::new(move |reader, step| {
-            let (catalog, start, now) = (reader.catalog, from.clone(), now.max(reader.catalog.time));
+            let catalog = reader.catalog;
+            let start = from.clone();
+            let now = now.max(reader.catalog.time);
             if listing != Listing::Topics {
                 let role = if listing == Listing::Queues { Role::Queue } else { Role::Client };
                 let all = catalog.destinations.range(namespace, role, start.as_ref());
@@ -150,12 +154,14 @@ impl<'a> Scan<'a, ()> {
                 return Ok(());
             }
             for (id, topic) in catalog.topics.range(namespace, start.as_ref()).take_while(|it| is_wanted(&it.1.name)) {
-                let (id, sends) = (catalog.id_base.apply(id), topic.observed.sends.as_deref());
+                let id = catalog.id_base.apply(id);
+                let sends = topic.observed.sends.as_deref();
                 if current != Some(id) {
                     step.begin_item()?;
                     step.spend(SUMMARY_UNITS);
                     current = step.shows_topic(grants, &topic.name).then_some(id);
-                    (from, cursors) = (Bound::Included(topic.name.clone()), Vec::new());
+                    from = Bound::Included(topic.name.clone());
+                    cursors = Vec::new();
                 }
                 if current.is_some() {
                     visit(match catalog.destinations.topic_key(namespace, &topic.name) {
@@ -198,7 +204,8 @@ impl<'a> Scan<'a, Option<Item>> {
     /// Describes an item that [`Scan::summaries`] has visited. The result is `None` if it was deleted since.
     pub fn overview_item(grants: &'a Grants, listing: Listing, name: &'a Name, now: Time) -> Self {
         let namespace = grants.namespace();
-        let (mut matching, mut subscriptions) = (Matching::new(namespace, name), 0);
+        let mut matching = Matching::new(namespace, name);
+        let mut subscriptions = 0;
         Scan::new(move |reader, step| {
             if listing == Listing::Topics {
                 matching.visit(reader, step, |filter, subscribers, step| {
@@ -209,7 +216,8 @@ impl<'a> Scan<'a, Option<Item>> {
                 })?;
             }
             step.begin_item()?;
-            let (key, now) = (reader.log_of(namespace, listing, name), now.max(reader.catalog.time));
+            let key = reader.log_of(namespace, listing, name);
+            let now = now.max(reader.catalog.time);
             let log = key.map(|key| reader.catalog.destinations.get(key));
             let units = |log| reader.description_units(log) + reader.cursor_count(log);
             step.spend(WorkBudget::ROW + grants.check_units(name) + log.map_or(0, units));
@@ -224,13 +232,17 @@ impl<'a> Scan<'a, Option<Item>> {
 impl Scan<'_, u64> {
     /// Counts the pending messages of all queues.
     pub fn queue_backlog() -> Self {
-        let (mut current, mut after, mut sum) = (NamespaceId::DEFAULT, None, 0);
+        let mut current = NamespaceId::DEFAULT;
+        let mut after = None;
+        let mut sum = 0;
         Scan::new(move |Reader { catalog, .. }, step| {
             for (namespace, _) in catalog.access.namespaces.range(current..) {
                 let start = after.clone().filter(|_| *namespace == current);
                 for queue in catalog.destinations.queues_after(*namespace, start.as_ref()) {
                     step.begin_item()?;
-                    (current, after, sum) = (*namespace, Some(queue.name.clone()), sum + queue.inbox.backlog());
+                    current = *namespace;
+                    after = Some(queue.name.clone());
+                    sum += queue.inbox.backlog();
                 }
             }
             Ok(sum)
@@ -325,7 +337,8 @@ impl Reader<'_> {
         let dead_letters = self.dead_letters(grants, destination);
         let details = match destination.queue() {
             Some(queue) => {
-                let (limits, inbox) = (self.catalog.limits(key), &destination.inbox);
+                let limits = self.catalog.limits(key);
+                let inbox = &destination.inbox;
                 let ppm = |used: u64, max: u64| used.saturating_mul(1_000_000) / max.max(1);
                 let bytes = counted_bytes(inbox.used_slots(), inbox.used_bytes());
                 let stalled = self.stalls(destination, now).max();

@@ -95,7 +95,8 @@ impl MessagePage {
         if fits {
             // After an oversized first message, not even an empty one may follow.
             self.max_messages = if bytes > self.bytes_left { 1 } else { self.max_messages };
-            (self.messages, self.bytes_left) = (self.messages + 1, self.bytes_left.saturating_sub(bytes));
+            self.messages += 1;
+            self.bytes_left = self.bytes_left.saturating_sub(bytes);
         }
         fits
     }
@@ -124,11 +125,13 @@ impl<'a> Reader<'a> {
             return Ok(Vec::new());
         };
         let Some(key) = self.catalog.owner_of(consumer.queue) else { return Ok(Vec::new()) };
-        let (queue, mut page) = (self.catalog.destinations.get(key), MessagePage::answer(max_messages, max_bytes));
+        let queue = self.catalog.destinations.get(key);
+        let mut page = MessagePage::answer(max_messages, max_bytes);
         for (tags, lease) in
             consumer.leases_in(from.0.min(u64::MAX - 1)..u64::MAX).filter(|(_, lease)| !lease.is_cancelled)
         {
-            let (offsets, before) = (lease.offsets(&tags), page.runs.len());
+            let offsets = lease.offsets(&tags);
+            let before = page.runs.len();
             let is_whole = self.add_range(&mut page, queue, offsets.start, offsets.end - 1)?;
             for run in &mut page.runs[before..] {
                 run.tag = Tag(run.deliveries.first.offset.0.wrapping_sub(lease.shift));
@@ -167,7 +170,8 @@ impl<'a> Reader<'a> {
         let marked = if of.role == Role::Topic { 0 } else { of.inbox.redelivered_up_to() };
         while let Some(mut found) = of.inbox.log.first(&self.index.spans, from, to)? {
             // A delivery run has one redelivery flag and one history, so it ends where either changes.
-            let (is_marked, history) = (found.first <= marked, of.history(self.index, found.first)?);
+            let is_marked = found.first <= marked;
+            let history = of.history(self.index, found.first)?;
             let mut last = if is_marked { found.last().min(marked) } else { found.last() };
             last = last.min(found.first + page.max_messages.min(limits::RUN_MESSAGES_MAX) as u64);
             for offset in found.first + 1..=last.min(of.details().annotated.last_history.saturating_add(1)) {
@@ -198,7 +202,8 @@ impl<'a> Reader<'a> {
         let Some(key) = self.catalog.destinations.client_key_of(namespace, name) else { return Ok(None) };
         let Destination { id, inbox, .. } = self.catalog.destinations.get(key);
         let mut page = MessagePage::new(max_messages, max_bytes, limits::DELIVERY_BYTES_MAX);
-        let (log, mut from) = (inbox.log.id().0, from.0.max(inbox.retained.from));
+        let log = inbox.log.id().0;
+        let mut from = from.0.max(inbox.retained.from);
         while let Some(([_, first], retained)) = self.index.retained.first([log, from], [log, inbox.end()])? {
             // Reading a retained message is not a delivery.
             if !self.add_to_page(&mut page, &Located::new(first, retained.span), false, None)? {

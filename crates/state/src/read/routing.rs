@@ -51,7 +51,8 @@ fn lookup<'a>(read: impl Fn(&Reader<'_>) -> RoutingAnswer + Send + 'a) -> Scan<'
 }
 
 fn exchanges<'a>(grants: &'a Grants, after: &Option<Name>, limit: u32) -> Scan<'a, Page<ExchangeInfo>> {
-    let (mut page, namespace) = (PartialPage::new(after, capped(limit)), grants.namespace());
+    let mut page = PartialPage::new(after, capped(limit));
+    let namespace = grants.namespace();
     Scan::new(move |reader, step| {
         let next = |after: &str| reader.catalog.exchanges.name_after(namespace, after);
         let names = std::iter::successors(next(page.after().as_deref().unwrap_or("")), |name| next(name));
@@ -68,9 +69,11 @@ fn bindings<'a>(
     mut page: PartialPage<Binding, BindingInfo>,
     max_bytes: usize,
 ) -> Scan<'a, Page<BindingInfo>> {
-    let (namespace, mut bytes) = (grants.namespace(), 0);
+    let namespace = grants.namespace();
+    let mut bytes = 0;
     Scan::new(move |reader, step| {
-        let (catalog, exchanges) = (reader.catalog, &reader.catalog.exchanges);
+        let catalog = reader.catalog;
+        let exchanges = &reader.catalog.exchanges;
         let list = match (source, target) {
             (_, Some(target)) => catalog.target_id(namespace, target).ok().map(BindingList::To),
             (Some(source), None) => exchanges.find(namespace, source).map(|it| BindingList::From(it.id)),
@@ -80,7 +83,8 @@ fn bindings<'a>(
             list.and_then(|it| exchanges.binding(exchanges.binding_after(it, page.after().as_ref())?))
         {
             step.begin_item()?;
-            let (binding, to) = (&*stored.binding, stored.binding.target.name());
+            let binding = &*stored.binding;
+            let to = stored.binding.target.name();
             step.spend(binding_bytes(binding) / 128 + grants.check_units(&binding.source) + grants.check_units(to));
             let mut item = None;
             if source.is_none_or(|source| *source == binding.source)
@@ -96,7 +100,8 @@ fn bindings<'a>(
                     step.spend(WorkBudget::ROW + reader.owner_units(it.owner, to));
                     !catalog.is_binding_suspended(it)
                 });
-                let (owner, is_suspended) = (reader.owner_name(active.unwrap_or(stored).owner), active.is_none());
+                let owner = reader.owner_name(active.unwrap_or(stored).owner);
+                let is_suspended = active.is_none();
                 item = Some(BindingInfo { binding: binding.clone(), owner, is_suspended });
             }
             if let Some(full) = page.pass(binding.clone(), item) {

@@ -47,9 +47,11 @@ impl<'a> Scan<'a, ()> {
         grants: &'a Grants,
         mut visit: impl FnMut(&Name, ScheduleStop<'_>, &mut ScanStep) + Send + 'a,
     ) -> Self {
-        let (mut from, caller) = (Id(0), Principal::of(grants.actor()));
+        let mut from = Id(0);
+        let caller = Principal::of(grants.actor());
         Scan::new(move |reader, step| {
-            let (schedules, namespace) = (&reader.catalog.schedules, grants.namespace());
+            let schedules = &reader.catalog.schedules;
+            let namespace = grants.namespace();
             for (id, stored) in schedules.stopped(namespace, from) {
                 step.begin_item()?;
                 if shows_schedule(grants, caller, stored, step)
@@ -89,7 +91,8 @@ impl Reader<'_> {
             for job in stored.last_occurrence.into_iter().chain([job]) {
                 step.spend(4 * WorkBudget::ROW);
                 if self.catalog.has_job(self.index, key, job)? {
-                    let (timing, up_to) = (&schedule.timing, status.handled_up_to);
+                    let timing = &schedule.timing;
+                    let up_to = status.handled_up_to;
                     return Ok(Some(ScheduleStop::Skipping { queue, job, timing, last, up_to }));
                 }
             }

@@ -35,15 +35,16 @@ type Advance = Option<([u64; 2], Option<FoundJob>)>;
 /// Answers `Query::Jobs`. The page has at least one job if it meets any, whatever `bytes_left` is.
 pub(super) fn search<'a>(grants: &'a Grants, request: &'a JobSearch, mut bytes_left: usize) -> Scan<'a, JobPage> {
     let JobSearch { queue, filter, limit, .. } = request;
-    let (mut cursor, mut jobs, mut units) = (request.from, Vec::new(), 0);
-    let (mut cache, mut counts) = (
-        ContentCache::for_search(filter.text.clone()),
-        BTreeMap::<(Option<Name>, JobState, Option<String>), u64>::new(),
-    );
+    let mut cursor = request.from;
+    let mut jobs = Vec::new();
+    let mut units = 0;
+    let mut cache = ContentCache::for_search(filter.text.clone());
+    let mut counts = BTreeMap::<(Option<Name>, JobState, Option<String>), u64>::new();
     let other_conditions = JobFilter { text: None, ..filter.clone() };
     Scan::new(move |reader, step| {
         filter.check()?;
-        let (key, mut row) = (reader.catalog.queue_key(grants.namespace(), queue)?, None);
+        let key = reader.catalog.queue_key(grants.namespace(), queue)?;
+        let mut row = None;
         let cursor = cursor.get_or_insert(JobCursor::start(reader.catalog.applied));
         while cursor.position[0] <= ENDED && units + cache.unlocked_units < PAGE_UNITS_MAX {
             step.begin_item()?;
@@ -101,7 +102,8 @@ impl Reader<'_> {
     ) -> io::Result<Advance> {
         use JobState::{Acked, Blocked, Cancelled, DeadLettered, Delayed, Expired, InFlight, Ready, Retrying, Waiting};
         let wants = |states: &[JobState]| states.iter().any(|state| filter.has_state(*state));
-        let (queue, [part, from, skip]) = (self.catalog.destinations.get(key), cursor.position);
+        let queue = self.catalog.destinations.get(key);
+        let [part, from, skip] = cursor.position;
         match part {
             SCHEDULED if wants(&[Delayed, Waiting]) => {
                 let log = queue.log_id().0;
@@ -136,7 +138,8 @@ impl Reader<'_> {
         if let Some(task) = &filter.task
             && self.catalog.queue(holder)?.jobs.listed_from.is_some_and(|first| first <= from)
         {
-            let (log, list) = (dead_letters.log_id().0, dead_letter_list(&queue.name, task));
+            let log = dead_letters.log_id().0;
+            let list = dead_letter_list(&queue.name, task);
             let Some(([.., offset], _)) = self.index.jobs.dead.first([log, list, from], [log, list, u64::MAX])? else {
                 return Ok(None);
             };
@@ -157,7 +160,8 @@ impl Reader<'_> {
         [from, skip]: [u64; 2],
         cached: &mut Option<(Id, EndedJobs)>,
     ) -> io::Result<Advance> {
-        let (log, rows) = (self.catalog.destinations.get(key).log_id(), &self.catalog.queue(key)?.results.rows);
+        let log = self.catalog.destinations.get(key).log_id();
+        let rows = &self.catalog.queue(key)?.results.rows;
         let order = (!from).min(rows.end.saturating_sub(1));
         if !rows.contains(&order) {
             return Ok(None);

@@ -45,7 +45,8 @@ impl<'a> Matching<'a> {
         step: &mut ScanStep,
         mut visit: impl FnMut(Option<&str>, &Subscribers, &mut ScanStep) -> Result<(), ScanStop>,
     ) -> Result<(), ScanStop> {
-        let (topics, filters) = (&reader.catalog.topics, reader.catalog.topics.filters_of(self.namespace));
+        let topics = &reader.catalog.topics;
+        let filters = reader.catalog.topics.filters_of(self.namespace);
         while let Some(place) = self.places.last() {
             let found = match place {
                 Place::Topic => {
@@ -134,13 +135,18 @@ pub(super) fn list<'a>(
     after: Option<&'a (Id, Name)>,
     limit: u32,
 ) -> Scan<'a, Page<Subscription>> {
-    let (namespace, start) = (grants.namespace(), Bound::Included(after.map_or(Id(0), |after| after.0)));
+    let namespace = grants.namespace();
+    let start = Bound::Included(after.map_or(Id(0), |after| after.0));
     let mut candidates = Candidates { after, count: capped(limit) + 1, first: BTreeMap::new() };
-    let (mut matching, mut page, mut are_found) = (None, PartialPage::<Order, _>::new(&None, capped(limit)), false);
+    let mut matching = None;
+    let mut page = PartialPage::<Order, _>::new(&None, capped(limit));
+    let mut are_found = false;
     // The filter whose subscribers are being examined, and where those that are left start.
-    let (mut current, mut from) = (None::<String>, start);
+    let mut current = None::<String>;
+    let mut from = start;
     Scan::new(move |reader, step| {
-        let (catalog, destinations) = (reader.catalog, &reader.catalog.destinations);
+        let catalog = reader.catalog;
+        let destinations = &reader.catalog.destinations;
         match of {
             _ if are_found => {}
             Address::Broadcast => {}
@@ -153,7 +159,8 @@ pub(super) fn list<'a>(
                 let matching = matching.get_or_insert_with(|| Matching::new(namespace, topic));
                 matching.visit(reader, step, |filter, subscribers, step| {
                     if current.as_deref() != filter {
-                        (current, from) = (filter.map(str::to_owned), start);
+                        current = filter.map(str::to_owned);
+                        from = start;
                     }
                     for (id, (key, subscribed)) in subscribers.range((from, Bound::Unbounded)) {
                         if !candidates.has_room_for(*id) {

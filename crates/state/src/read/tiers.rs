@@ -48,7 +48,8 @@ pub struct TieredPage {
 
 impl Destination {
     pub(crate) fn storage(&self) -> Option<TopicStorage> {
-        let (topic, inbox) = (self.topic()?, &self.inbox);
+        let topic = self.topic()?;
+        let inbox = &self.inbox;
         let local_bytes = counted_bytes(inbox.backlog(), inbox.backlog_bytes());
         Some(TopicStorage {
             log: Id(self.log_id().0),
@@ -64,8 +65,11 @@ impl Reader<'_> {
     pub(crate) fn tiered_page(&self, grants: &Grants, query: &Query) -> Result<Option<TieredPage>, RequestError> {
         let Query::Read { topic, start, cursor, limit } = query else { return Ok(None) };
         let (topic, after) = self.start_read(grants, topic, *start, cursor.as_ref())?;
-        let (log, mut left) = (topic.log_id().0, (*limit as usize).clamp(1, READ_MESSAGES_MAX) as u64);
-        let (mut object, mut offsets, mut last) = (None, Vec::<Range<u64>>::new(), after);
+        let log = topic.log_id().0;
+        let mut left = (*limit as usize).clamp(1, READ_MESSAGES_MAX) as u64;
+        let mut object = None;
+        let mut offsets = Vec::<Range<u64>>::new();
+        let mut last = after;
         while left > 0
             && last < topic.tier().end
             && let Some(([_, end], row)) = self.index.tiered.first([log, last + 1], [log, u64::MAX])?
@@ -83,7 +87,8 @@ impl Reader<'_> {
                     Some(range) if range.end == first => range.end += count,
                     _ => offsets.push(first..first + count),
                 }
-                (last, left) = (first + count - 1, left - count);
+                last = first + count - 1;
+                left -= count;
             }
             if last == before {
                 return Err(crate::index::tiered::missing_row().into());
@@ -106,9 +111,10 @@ impl Reader<'_> {
         max_bytes: u64,
     ) -> io::Result<Vec<PendingRun>> {
         let Some(key) = self.catalog.owner_of(LogId(log.0)) else { return Ok(Vec::new()) };
-        let (log, mut page) =
-            (&self.catalog.destinations.get(key).inbox.log, MessagePage::answer(usize::MAX, usize::MAX));
-        let (mut from, mut bytes) = (after.0.saturating_add(1), 0);
+        let log = &self.catalog.destinations.get(key).inbox.log;
+        let mut page = MessagePage::answer(usize::MAX, usize::MAX);
+        let mut from = after.0.saturating_add(1);
+        let mut bytes = 0;
         while page.runs.len() < max_runs
             && bytes < max_bytes
             && let Some(found) = log.first(&self.index.spans, from, u64::MAX)?

@@ -30,7 +30,8 @@ fn usage(totals: &Totals, limit: impl Fn(Option<Resource>) -> Option<u64>) -> Us
 }
 
 pub(super) fn answer<'a>(grants: &'a Grants, query: &'a UsageQuery) -> Scan<'a, UsageAnswer> {
-    let (namespace, capped) = (grants.namespace(), |limit: u32| (limit as usize).clamp(1, ACCOUNTS_PER_PAGE_MAX));
+    let namespace = grants.namespace();
+    let capped = |limit: u32| (limit as usize).clamp(1, ACCOUNTS_PER_PAGE_MAX);
     match query {
         UsageQuery::Namespace => Scan::new(move |Reader { catalog, .. }, step| {
             step.begin_item()?;
@@ -59,7 +60,9 @@ pub(super) fn answer<'a>(grants: &'a Grants, query: &'a UsageQuery) -> Scan<'a, 
 
 fn accounts(grants: &Grants, mut after: Option<Option<AccountUser>>, limit: usize) -> Scan<'_, Page<AccountUsage>> {
     let only = AccountUser::of(grants.actor()).filter(|_| !grants.is_admin());
-    let (mut items, mut checked, mut unchecked) = (Vec::<AccountUsage>::new(), 0, Vec::new());
+    let mut items = Vec::<AccountUsage>::new();
+    let mut checked = 0;
+    let mut unchecked = Vec::new();
     Scan::new(move |reader, step| {
         let from = after.clone().filter(|after| *after >= only).map_or(Bound::Included(only.clone()), Bound::Excluded);
         let mut accounts =
@@ -133,7 +136,8 @@ impl Reader<'_> {
     }
 
     fn describe(&self, kind: Resource, key: &ObjectKey, bytes: u64, step: &mut ScanStep) -> Option<StoredObject> {
-        let (catalog, ObjectKey(id, detail)) = (self.catalog, key.clone());
+        let catalog = self.catalog;
+        let ObjectKey(id, detail) = key.clone();
         let log = match kind {
             Resource::Topics
             | Resource::LastValues
@@ -156,7 +160,8 @@ impl Reader<'_> {
             Resource::Subscriptions
                 if let Some(it) = catalog.exchanges.binding(Id(split_subscription_key(key).0.0)) =>
             {
-                let (name, is_suspended) = (it.binding.target.name().clone(), catalog.is_binding_suspended(it));
+                let name = it.binding.target.name().clone();
+                let is_suspended = catalog.is_binding_suspended(it);
                 step.spend(self.owner_units(it.owner, &name));
                 return Some(StoredObject { key: key.clone(), name, detail, bytes, is_suspended });
             }
@@ -167,7 +172,8 @@ impl Reader<'_> {
         let mut object = StoredObject { key: key.clone(), name: of.name.clone(), detail, bytes, is_suspended: false };
         match kind {
             Resource::Subscriptions => {
-                let (config, filter) = (of.config.as_ref()?, key.1.as_deref()?);
+                let config = of.config.as_ref()?;
+                let filter = key.1.as_deref()?;
                 let subscribed = match split_subscription_key(key).1 {
                     true => config.topics.get(&catalog.topics.id_of(of.namespace, filter)?),
                     false => config.filters.get(filter),

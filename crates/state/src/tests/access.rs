@@ -136,7 +136,8 @@ fn namespaces_have_their_own_names_subscriptions_and_schedules() {
     let mut fixture = Fixture::with_acme();
     let inboxes = [DEFAULT, ACME].map(|namespace| fixture.register_as(&server(namespace), "bob"));
     [DEFAULT, ACME].into_iter().for_each(|namespace| fixture.subscribe_as(&server(namespace), "bob", ">"));
-    let (acme, delayed) = (server(ACME), SendOptions { delay_ms: 10, ..SendOptions::default() });
+    let acme = server(ACME);
+    let delayed = SendOptions { delay_ms: 10, ..SendOptions::default() };
     let producer = fixture.open_as(&acme);
     for to in [Target::Client("bob"), Target::Topic("news"), Target::Broadcast] {
         fixture.send_as(&acme, producer, to.clone(), SendOptions::default());
@@ -154,8 +155,11 @@ fn namespaces_have_their_own_names_subscriptions_and_schedules() {
 
 #[test]
 fn producer_and_inbox_epoch_do_not_exist_for_another_user() {
-    let (mut fixture, alice, eve) = (Fixture::default(), user(DEFAULT, "alice"), user(DEFAULT, "eve"));
-    let (inbox, producer) = (fixture.register_as(&alice, "alice"), fixture.open_as(&alice));
+    let mut fixture = Fixture::default();
+    let alice = user(DEFAULT, "alice");
+    let eve = user(DEFAULT, "eve");
+    let inbox = fixture.register_as(&alice, "alice");
+    let producer = fixture.open_as(&alice);
     assert_ne!(fixture.open_as(&eve), producer, "the same request id opens another producer");
     assert_eq!(
         outcomes(fixture.run_as(&eve, send(producer, 1, 0, "alice"), b"\0")),
@@ -174,7 +178,9 @@ fn producer_and_inbox_epoch_do_not_exist_for_another_user() {
 
 #[test]
 fn leases_cursors_and_anonymous_keys_belong_to_their_user() {
-    let (mut fixture, alice, eve) = (Fixture::default(), user(DEFAULT, "alice"), user(DEFAULT, "eve"));
+    let mut fixture = Fixture::default();
+    let alice = user(DEFAULT, "alice");
+    let eve = user(DEFAULT, "eve");
     fixture.operate_as(&alice, Operation::CreateQueue { queue: name("jobs"), settings: Vec::new() }).unwrap();
     let keyed = SendOptions { idempotency_key: Some(7), ..SendOptions::default() };
     for (actor, offset) in [(&eve, 1), (&alice, 2), (&alice, 2)] {
@@ -221,8 +227,10 @@ fn leases_cursors_and_anonymous_keys_belong_to_their_user() {
 
 #[test]
 fn denied_sends_consume_their_sequences_but_keep_earlier_outcomes() {
-    let (mut fixture, alice) = (Fixture::default(), user(DEFAULT, "alice"));
-    let (_, producer) = (fixture.register_as(&alice, "alice"), fixture.open_as(&alice));
+    let mut fixture = Fixture::default();
+    let alice = user(DEFAULT, "alice");
+    fixture.register_as(&alice, "alice");
+    let producer = fixture.open_as(&alice);
     fixture.run_as(&alice, send(producer, 1, 0, "alice"), b"\0");
     let denied = Ok(SendOutcome::Rejected(SendRejection::PermissionDenied));
     let deny = Command::DenySends {
@@ -384,12 +392,16 @@ fn revoked_admin_token_is_not_installed_again() {
 
 #[test]
 fn storage_quota_stops_a_run_at_the_same_message_as_single_sends() {
-    let (mut fixture, acme) = (Fixture::with_acme(), server(ACME));
-    let (inbox, producer) = (fixture.register_as(&acme, "bob"), fixture.open_as(&acme));
+    let mut fixture = Fixture::with_acme();
+    let acme = server(ACME);
+    let inbox = fixture.register_as(&acme, "bob");
+    let producer = fixture.open_as(&acme);
     let limit = DESTINATION_COST_BYTES + 3 * (MESSAGE_OVERHEAD_BYTES + 1);
     let quotas = vec![NamespaceQuota::StorageBytes(Some(limit))];
     fixture.change(DEFAULT, AccessChange::UpdateNamespace { namespace: name("acme"), quotas }).unwrap();
-    let (sequence, confirmed, to) = (Sequence(1), Sequence(0), Target::Client("bob"));
+    let sequence = Sequence(1);
+    let confirmed = Sequence(0);
+    let to = Target::Client("bob");
     let effects = fixture.run_as(&acme, Command::plain_run(producer, sequence, confirmed, to, vec![1; 5]), &[0; 5]);
     assert_eq!(outcomes(effects).pop(), Some(Ok(SendOutcome::Rejected(SendRejection::StorageQuota { limit }))));
     assert_eq!(fixture.pending(inbox).len(), 3);
@@ -405,12 +417,14 @@ fn storage_quota_stops_a_run_at_the_same_message_as_single_sends() {
 
 #[test]
 fn deleted_namespace_leaves_nothing_and_takes_no_late_command() {
-    let (mut fixture, acme) = (Fixture::with_acme(), server(ACME));
+    let mut fixture = Fixture::with_acme();
+    let acme = server(ACME);
     fixture.change(ACME, AccessChange::CreateUser { user: name("alice"), roles: vec![name("app")] }).unwrap();
     let kind = TokenKind::Api { user: name("alice"), description: String::new() };
     fixture.change(ACME, AccessChange::AddToken { hash: hash(1), kind, expires_at: None }).unwrap();
     assert!(fixture.change(DEFAULT, AccessChange::RevokeToken { token: hash(1).id() }).is_err());
-    let (_, producer) = (fixture.register_as(&acme, "bob"), fixture.open_as(&acme));
+    fixture.register_as(&acme, "bob");
+    let producer = fixture.open_as(&acme);
     let delete = || AccessChange::DeleteNamespace { namespace: name("acme"), with_contents: false };
     assert!(matches!(fixture.change(DEFAULT, delete()), Err(ErrorCode::InUse { .. })));
     fixture.request_as(&acme, samples::deregister(fixture.new_id(), "bob", None));

@@ -192,7 +192,8 @@ fn failed_flush_is_repaired_by_the_next() {
 #[test]
 fn messages_leave_memory_once_they_are_durable() {
     let (mut fixture, producer, b) = with_three_of(LARGE);
-    let (digest, unflushed) = (fixture.state.digest(), fixture.state.unflushed_bytes());
+    let digest = fixture.state.digest();
+    let unflushed = fixture.state.unflushed_bytes();
     fixture.state.take_changes().unwrap();
     fixture.state.changes_lost();
     assert!(unflushed > 0 && fixture.state.unflushed_bytes() >= unflushed, "the flush failed");

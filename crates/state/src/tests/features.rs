@@ -201,7 +201,9 @@ fn message_that_is_stored_or_due_after_its_deadline_expires() {
     assert_eq!(fixture.request(Operation::ReadClock.command(1)), Response::Operated(Outcome::Clock(Time(100))));
     for (sequence, deadline, delay_ms) in [(1, 110, 20), (2, 90, 0)] {
         let options = SendOptions { ttl_ms: 9000, delay_ms, deadline: Some(Time(deadline)), ..SendOptions::default() };
-        let (sequence, confirmed, to) = (Sequence(sequence), Sequence(0), Target::Client("a"));
+        let sequence = Sequence(sequence);
+        let confirmed = Sequence(0);
+        let to = Target::Client("a");
         fixture.run(&[(Command::SendWithOptions { producer, sequence, confirmed, to, options }, b"x")]);
     }
     let expiries: Vec<_> =

@@ -32,7 +32,8 @@ impl Fixture {
 
     /// Describes what the operations of these tests can change.
     fn describe(&self) -> String {
-        let (state, namespace) = (&self.state, NamespaceId::DEFAULT);
+        let state = &self.state;
+        let namespace = NamespaceId::DEFAULT;
         let servers: Vec<_> = state.servers().collect();
         let clients = (state.inbox_of(namespace, "new"), state.subscriptions(namespace, "old"));
         format!("{servers:?} {clients:?} {} {:?}", state.has_topic(namespace, "news"), state.quotas())
@@ -81,7 +82,8 @@ fn delayed_copy_never_undoes_a_later_change() {
 
 #[test]
 fn abandoned_request_does_nothing_and_can_be_repeated() {
-    let (mut fixture, create) = (Fixture::default(), samples::create_topic(1, "news"));
+    let mut fixture = Fixture::default();
+    let create = samples::create_topic(1, "news");
     assert_eq!(fixture.request_formed_at(None, &create), EXPIRED);
     assert!(!fixture.state.has_topic(NamespaceId::DEFAULT, "news"));
     // An idle cluster has an old time in its state, but has forgotten nothing since.
@@ -92,7 +94,8 @@ fn abandoned_request_does_nothing_and_can_be_repeated() {
 #[test]
 fn cleanup_never_expires_and_stores_nothing() {
     let mut fixture = Fixture::default();
-    let (registration, producer) = (fixture.register("a"), fixture.open(1, "a"));
+    let registration = fixture.register("a");
+    let producer = fixture.open(1, "a");
     for cleanup in [Operation::CloseProducer { producer }.command(2), samples::deregister(3, "a", Some(registration))] {
         assert_eq!(fixture.request_formed_at(None, &cleanup), DONE);
     }
@@ -102,7 +105,8 @@ fn cleanup_never_expires_and_stores_nothing() {
 #[test]
 fn full_table_forgets_its_oldest_results_and_expires_their_copies() {
     let mut fixture = Fixture::default();
-    let (create, delete) = (samples::create_topic(1, "news"), samples::delete_topic(2, "news"));
+    let create = samples::create_topic(1, "news");
+    let delete = samples::delete_topic(2, "news");
     fixture.request(create.clone());
     fixture.time = 60_000;
     fixture.request(delete.clone());

@@ -40,7 +40,8 @@ fn two_clients() -> (Fixture, ProducerId, RegistrationId) {
 #[test]
 fn register_is_idempotent_and_names_are_unique() {
     let mut fixture = Fixture::default();
-    let (id, first) = (fixture.new_id(), fixture.register("a"));
+    let id = fixture.new_id();
+    let first = fixture.register("a");
     assert_eq!(first, Id::at(1, 0));
     assert_eq!(fixture.request(register(id, "a")), Response::Operated(Outcome::Registered { registration: first }));
     assert_eq!(
@@ -56,7 +57,8 @@ fn register_is_idempotent_and_names_are_unique() {
 fn no_more_clients_than_the_quota() {
     let mut fixture = Fixture::default();
     fixture.run(&[(samples::set_quotas(1000, Quotas { clients: 1, ..Quotas::default() }), b"")]);
-    let (id, a) = (fixture.new_id(), fixture.register("a"));
+    let id = fixture.new_id();
+    let a = fixture.register("a");
     assert_eq!(fixture.request(register(1, "b")), Response::Rejected(ErrorCode::TooManyClients { quota: 1 }));
     assert_eq!(
         fixture.request(register(id, "a")),
@@ -109,7 +111,9 @@ fn delayed_publishes_per_sender_are_limited() {
     let max = u64::from(limit);
     let delayed_send = |sequence: u64| {
         let options = SendOptions { delay_ms: 5, ..SendOptions::default() };
-        let (sequence, confirmed, to) = (Sequence(sequence), Sequence(sequence - 1), Target::Topic("news"));
+        let confirmed = Sequence(sequence - 1);
+        let sequence = Sequence(sequence);
+        let to = Target::Topic("news");
         (Command::SendWithOptions { producer, sequence, confirmed, to, options }, &b"x"[..])
     };
     fixture.run(&(1..=max).map(delayed_send).collect::<Vec<_>>());
@@ -584,7 +588,9 @@ fn expiry_withdraws_only_the_copies_that_are_still_pending() {
     let clients: Vec<RegistrationId> = names.iter().map(|name| fixture.register(name)).collect();
     let producer = fixture.open(5, "client0");
     let options = SendOptions { ttl_ms: 1000, ..SendOptions::default() };
-    let (sequence, confirmed, to) = (Sequence(1), Sequence(0), Target::Broadcast);
+    let sequence = Sequence(1);
+    let confirmed = Sequence(0);
+    let to = Target::Broadcast;
     fixture.run(&[(Command::SendWithOptions { producer, sequence, confirmed, to, options }, b"x")]);
     for (name, client) in names.iter().zip(&clients).skip(1) {
         fixture.run(&[(attach(7, name, 0, 1), b""), (ack(*client, 1, 1, &[]), b"")]);
@@ -601,7 +607,9 @@ fn delivery_receipts_are_resent_in_pages() {
     let max = restante_proto::limits::RECEIPTS_RESENT_MAX as u64;
     let options = SendOptions { receipt: true, ..SendOptions::default() };
     for sequence in 1..=max + 2 {
-        let (sequence, confirmed, to) = (Sequence(sequence), Sequence(sequence - 1), Target::Client("b"));
+        let confirmed = Sequence(sequence - 1);
+        let sequence = Sequence(sequence);
+        let to = Target::Client("b");
         fixture.run(&[(Command::SendWithOptions { producer, sequence, confirmed, to, options }, b"x")]);
     }
     fixture.run(&[(attach(3, "b", 0, 1), b""), (ack(b, 1, max + 2, &[]), b"")]);

@@ -48,7 +48,8 @@ fn run_is_one_effect_one_index_entry_and_one_slice() {
     fixture.flush();
     let contents = [7; 3 * RUN_MESSAGES_MAX];
     let effects = fixture.run(&[(send_batch(producer, 1, &[3; RUN_MESSAGES_MAX]), &contents)]);
-    let (count, offset) = (RUN_MESSAGES_MAX as u32, Offset(1));
+    let count = RUN_MESSAGES_MAX as u32;
+    let offset = Offset(1);
     let result = Ok(SendAck::new(SendOutcome::Accepted(offset), Id(0)));
     let sent = Effect::Sent {
         principal: Principal::default(),
@@ -107,7 +108,8 @@ fn run_for_several_inboxes_is_one_effect_and_one_record_per_message() {
 fn idempotency_key_is_scoped_to_its_recipients_in_any_order() {
     let (mut fixture, producer, _) = ready();
     let reused = SendOutcome::Rejected(SendRejection::KeyReused);
-    let (first, reached) = (SendOutcome::Accepted(Offset(1)), SendOutcome::Reached { inboxes: 2, full: 0 });
+    let first = SendOutcome::Accepted(Offset(1));
+    let reached = SendOutcome::Reached { inboxes: 2, full: 0 };
     let sends = [
         (Target::Client("a"), first),
         (Target::Client("b"), first),

@@ -13,7 +13,8 @@ fn attach_sessionless(request_id: RequestId, expected: u64, prefetch: u32) -> Co
 }
 
 fn ack_sessionless(registration: RegistrationId, epoch: u64, up_to: u64) -> Command<'static> {
-    let (epoch, up_to) = (Epoch(epoch), Offset(up_to));
+    let epoch = Epoch(epoch);
+    let up_to = Offset(up_to);
     Command::Ack { registration, epoch, up_to, ranges: vec![], request_id: Some(99), name: Some("b") }
 }
 

@@ -66,7 +66,8 @@ impl Cluster {
 
     /// Raises the feature level to the newest, by recording a first member that starts there.
     pub fn upgrade(&mut self) {
-        let (quotas, feature_level) = (*self.state.quotas(), restante_proto::FeatureLevel::SUPPORTED);
+        let quotas = *self.state.quotas();
+        let feature_level = restante_proto::FeatureLevel::SUPPORTED;
         let settings = restante_proto::wire::peer::InitialSettings { quotas, feature_level, ..Default::default() };
         for state in [&mut self.state, &mut self.unflushed] {
             state.bootstrap([(1, "server".parse().unwrap(), String::new())].into_iter(), Some(settings));
@@ -84,7 +85,8 @@ impl Cluster {
     /// Applies commands with their contents as one entry.
     pub fn apply(&mut self, commands: &[(Command<'_>, Bytes)]) -> Effects {
         let follows_outage = std::mem::take(&mut self.follows_outage);
-        let (index, entry) = (self.state.applied() + 1, entry(&self.state, self.time, follows_outage, commands));
+        let index = self.state.applied() + 1;
+        let entry = entry(&self.state, self.time, follows_outage, commands);
         let [effects, others] = [&mut self.state, &mut self.unflushed].map(|state| {
             let mut effects = Effects::new();
             state.apply_entry(index, &entry, &mut |effect| effects.extend(relevant(effect))).expect("a good entry");
@@ -162,7 +164,8 @@ impl Cluster {
     /// Replaces the cluster by one that is restored from a backup of it.
     pub fn restore(&mut self, id_base: IdBase) {
         self.flush();
-        let (backup, applied) = (MemoryStore::default(), self.state.applied() + 10);
+        let backup = MemoryStore::default();
+        let applied = self.state.applied() + 10;
         for (key, value) in self.disk.records.records() {
             backup.apply(restored_record(&key, &value, applied).expect("a record").as_slice());
         }

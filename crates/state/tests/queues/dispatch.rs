@@ -32,7 +32,8 @@ impl Fixture {
 
     /// Acks all that a consumer holds, and returns the offsets.
     pub fn ack_all(&mut self, consumer: ConsumerId) -> Vec<u64> {
-        let (leased, offsets) = (self.leased(consumer), self.offsets(consumer));
+        let leased = self.leased(consumer);
+        let offsets = self.offsets(consumer);
         if let (Some((first, _)), Some((last, _))) = (leased.first(), leased.last()) {
             self.settle(consumer, *first..=*last, Settlement::Ack);
         }
@@ -44,7 +45,8 @@ impl Fixture {
 fn only_the_job_that_kills_its_consumer_is_dead_lettered() {
     let mut fixture = Fixture::with_queue(&[ONE_ATTEMPT, NO_BACKOFF]);
     fixture.send_runs(JOBS, &[""; 5]);
-    let (mut consumer, mut seen) = (fixture.consume(3), Vec::new());
+    let mut consumer = fixture.consume(3);
+    let mut seen = Vec::new();
     while fixture.stats("jobs").held() > 0 {
         seen.push(fixture.offsets(consumer));
         if fixture.offsets(consumer).contains(&2) {
@@ -84,7 +86,8 @@ fn crash_of_a_worker_of_several_queues_counts_only_for_a_suspect() {
 fn busy_consumer_drains_for_a_suspect_for_at_most_one_lease() {
     let mut fixture = Fixture::with_queue(&[NO_BACKOFF, QueueSetting::LeaseMs(5000)]);
     fixture.send_runs(JOBS, &[""; 9]);
-    let (doomed, busy) = (fixture.consume(2), fixture.consume(2));
+    let doomed = fixture.consume(2);
+    let busy = fixture.consume(2);
     fixture.settle(busy, 1..=1, Settlement::Extend { lease_ms: Some(1 << 20) });
     fixture.crash(doomed);
     fixture.settle(busy, 2..=2, Settlement::Ack);
@@ -102,7 +105,8 @@ fn busy_consumer_drains_for_a_suspect_for_at_most_one_lease() {
 fn outage_extends_leases_and_grace_periods_by_its_length() {
     let mut fixture = Fixture::with_queue(&[]);
     fixture.send_runs(JOBS, &[""; 2]);
-    let (connected, lost) = (fixture.consume(1), fixture.consume(1));
+    let connected = fixture.consume(1);
+    let lost = fixture.consume(1);
     fixture.lose(lost, false);
     fixture.advance(1000);
     fixture.outage(1 << 30);
@@ -122,8 +126,8 @@ fn returned_jobs_go_to_another_consumer_as_if_never_delivered() {
     fixture.send_runs(JOBS, &[""; 2]);
     let consumer = fixture.consume(2);
     for (revision, prefetch) in [(2, 0), (1, 2)] {
-        let (settlements, prefetch) =
-            (vec![(Tag(2).into(), Settlement::Return)], Some(PrefetchChange { revision, prefetch }));
+        let settlements = vec![(Tag(2).into(), Settlement::Return)];
+        let prefetch = Some(PrefetchChange { revision, prefetch });
         fixture.run(Command::Settle { request_id: 0, consumer, started: Tag(1), settlements, prefetch });
         assert_eq!(fixture.offsets(consumer), [1]);
     }

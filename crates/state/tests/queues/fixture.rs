@@ -140,7 +140,8 @@ impl Fixture {
         let send = |keys: &[&str]| {
             let (producer, sequence, confirmed) = self.next_sends(keys.len());
             let contents = Vec::from_iter(keys.iter().map(|key| keyed(key)));
-            let (to, sizes) = (to.clone(), contents.iter().map(|content| content.len() as u32).collect());
+            let to = to.clone();
+            let sizes = contents.iter().map(|content| content.len() as u32).collect();
             self.apply(&[(Command::plain_run(producer, sequence, confirmed, to, sizes), contents.concat().into())])
         };
         keys.chunks(RUN_MESSAGES_MAX).flat_map(send).collect()
@@ -257,7 +258,8 @@ impl Fixture {
 }
 
 pub fn consume(request_id: RequestId, connection: u32, resumes: Option<ConsumerId>, prefetch: u32) -> Command<'static> {
-    let (queue, server) = ("jobs", "server");
+    let queue = "jobs";
+    let server = "server";
     Command::Attach(Attach {
         resumes,
         connection,

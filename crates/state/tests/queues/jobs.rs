@@ -80,7 +80,8 @@ fn duplicate_has_the_id_of_the_first_send() {
 #[test]
 fn result_is_stored_with_the_ack_and_kept_for_its_ttl_through_a_restore() {
     let mut fixture = Fixture::with_queue(&[KEEP_RESULTS]);
-    let (id, consumer) = (fixture.enqueue(0), fixture.consume(1));
+    let id = fixture.enqueue(0);
+    let consumer = fixture.consume(1);
     fixture.settle(consumer, 1..=1, Settlement::Progress("half".into()));
     let running = fixture.job(id).unwrap();
     assert_eq!((running.progress.as_deref(), running.consumer), (Some("half"), Some(consumer)));
@@ -112,7 +113,9 @@ fn acked_run_is_one_record_and_a_deleted_queue_leaves_none() {
 #[test]
 fn queue_leases_nothing_while_its_results_are_at_their_limit() {
     let mut fixture = Fixture::with_queue(&[KEEP_RESULTS, QueueSetting::MaxResultBytes(Some(100))]);
-    let (_, consumer) = ([(); 2].map(|()| fixture.enqueue(0)), fixture.consume(1));
+    fixture.enqueue(0);
+    fixture.enqueue(0);
+    let consumer = fixture.consume(1);
     fixture.settle(consumer, 1..=1, complete(&[0; 100]));
     assert_eq!((fixture.offsets(consumer), fixture.info("jobs").limited_by), (vec![], Some(QueueLimit::Results)));
     fixture.update(QueueSetting::ResultTtlMs(Some(10))).unwrap();
@@ -123,7 +126,8 @@ fn queue_leases_nothing_while_its_results_are_at_their_limit() {
 #[test]
 fn storage_quota_delays_a_result_and_shortens_an_error_without_costing_an_attempt() {
     let mut fixture = Fixture::with_queue(&[KEEP_RESULTS]);
-    let (ids, consumer) = ([(); 2].map(|()| fixture.enqueue(0)), fixture.consume(2));
+    let ids = [(); 2].map(|()| fixture.enqueue(0));
+    let consumer = fixture.consume(2);
     let quota = |bytes| Operation::UpdateQuotas(vec![ClusterQuota::StorageBytes(bytes)]);
     fixture.operate(quota(Some(4096))).unwrap();
     assert_eq!(fixture.settle(consumer, 1..=1, complete(&[0; 8000])), [LeaseStatus::Backpressure]);
@@ -141,7 +145,8 @@ fn storage_quota_delays_a_result_and_shortens_an_error_without_costing_an_attemp
 fn redriven_job_replaces_the_record_of_its_failure() {
     let mut fixture = Fixture::with_queue(&[KEEP_RESULTS]);
     assert_eq!((fixture.info("jobs.dlq").id, fixture.peek("jobs.dlq")), (Id(0), vec![]));
-    let (id, consumer) = (fixture.enqueue(0), fixture.consume(1));
+    let id = fixture.enqueue(0);
+    let consumer = fixture.consume(1);
     for tag in [1, 2] {
         fixture.settle(consumer, tag..=tag, Settlement::Nack(Nack::DeadLetter { reason: "e".repeat(1000) }));
         let failed = fixture.job(id).unwrap();
@@ -161,7 +166,8 @@ fn redriven_job_replaces_the_record_of_its_failure() {
 fn cancelling_a_running_job_ends_its_lease_and_frees_its_key() {
     let mut fixture = Fixture::with_queue(&[KEEP_RESULTS]);
     let ids = [(); 2].map(|()| fixture.send_content(JOBS, SendOptions::default(), keyed("a")).message);
-    let (delayed, consumer) = (fixture.enqueue(5000), fixture.consume(9));
+    let delayed = fixture.enqueue(5000);
+    let consumer = fixture.consume(9);
     assert_eq!(fixture.state_of(ids[1]), JobState::Blocked);
     let cancel = |job| Operation::CancelJob { queue: name("jobs"), job };
     let effects = fixture.run(cancel(ids[0]).command(77));
@@ -176,7 +182,9 @@ fn cancelling_a_running_job_ends_its_lease_and_frees_its_key() {
 #[test]
 fn postponed_job_spends_no_attempt_and_can_be_run_now() {
     let mut fixture = Fixture::with_queue(&[QueueSetting::Retry(RetrySetting::MaxAttempts(Some(1)))]);
-    let (id, delayed, consumer) = (fixture.enqueue(0), fixture.enqueue(1 << 30), fixture.consume(9));
+    let id = fixture.enqueue(0);
+    let delayed = fixture.enqueue(1 << 30);
+    let consumer = fixture.consume(9);
     let run_now = |job| Operation::RunNow { queue: name("jobs"), job };
     for (tag, job) in [(1, Some(id)), (2, None)] {
         fixture.settle(consumer, tag..=tag, Settlement::Nack(Nack::Postpone { delay_ms: 1 << 30 }));
@@ -217,7 +225,8 @@ fn family_has_one_history_and_the_last_message_of_each_key() {
     fixture.restart();
     let topics =
         |query| fixture.query(&query).map(|(_, all)| Vec::from_iter(all.into_iter().flat_map(|it| it.0.topic)));
-    let (topic, start) = (name("orders.>"), Start::Earliest);
+    let topic = name("orders.>");
+    let start = Start::Earliest;
     let read = Query::Read { topic: topic.clone(), start, cursor: None, limit: 9 };
     assert_eq!(topics(read), Ok(vec![name("orders.new"), name("orders.paid")]));
     assert_eq!(topics(Query::LastWithKey { topic: topic.clone(), key: "a".into() }), Ok(vec![name("orders.paid")]));

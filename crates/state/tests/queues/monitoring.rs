@@ -14,7 +14,8 @@ const NAMESPACE: NamespaceId = NamespaceId::DEFAULT;
 
 /// What a scan says about the oldest message of each queue, and whether it is a dead-letter queue.
 fn scan(fixture: &Fixture) -> Vec<(Oldest, bool)> {
-    let (grants, mut found) = (Grants::unrestricted(NAMESPACE), Vec::new());
+    let grants = Grants::unrestricted(NAMESPACE);
+    let mut found = Vec::new();
     fixture
         .state
         .finish(Scan::summaries(&grants, Listing::Queues, None, Time(0), |queue| {

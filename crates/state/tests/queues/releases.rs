@@ -40,7 +40,8 @@ impl Fixture {
 
 #[test]
 fn old_release_takes_effect_only_while_the_newer_one_is_gone() {
-    let (mut fixture, silence) = (Fixture::with_queue(&[]).upgraded(), limits::RELEASE_SILENCE_MS);
+    let mut fixture = Fixture::with_queue(&[]).upgraded();
+    let silence = limits::RELEASE_SILENCE_MS;
     assert!(fixture.keep_running(&["old", "new"], 3 * silence));
     fixture.flush();
     fixture.restart();
@@ -63,7 +64,8 @@ fn worker_without_a_release_does_not_undo_a_declaration() {
         fixture.operate(Operation::PutSchedule { name: name("tick"), schedule: every(1000) }).unwrap();
     };
     start_old_worker(&mut fixture);
-    let (new, settings) = (fixture.announce("shop", "new").id, vec![ConcurrencyLimit(Some(5))]);
+    let new = fixture.announce("shop", "new").id;
+    let settings = vec![ConcurrencyLimit(Some(5))];
     fixture.change_release(new, ReleaseChange::Queue { queue: name("jobs"), settings, defaults: None });
     fixture.change_release(new, ReleaseChange::Schedule { name: name("tick"), schedule: every(2000) });
     start_old_worker(&mut fixture);

@@ -89,7 +89,8 @@ fn dead_worker_makes_suspects_only_of_what_it_started() {
 fn leases_survive_the_death_of_their_server_for_the_grace_period() {
     let mut fixture = Fixture::with_queue(&[]);
     fixture.send_runs(JOBS, &[""]);
-    let (request_id, consumer) = (fixture.request_id() + 1, fixture.consume(1));
+    let request_id = fixture.request_id() + 1;
+    let consumer = fixture.consume(1);
     let failure = Command::ReassignClients { from: "server", to: vec!["other"], until: Time(u64::MAX) };
     fixture.run(failure.clone());
     fixture.advance(GRACE_MS_DEFAULT - 1);
@@ -124,7 +125,8 @@ fn explicit_delay_replaces_the_backoff_and_the_last_attempt_dead_letters() {
     fixture.settle(consumer, 3..=3, RELEASE);
     assert_eq!(fixture.attempts(consumer), [(3, 4)], "a release is a delivery, but not an attempt");
     assert_eq!(fixture.settle(consumer, 4..=4, retry(Some(7))), [DeadLettered]);
-    let (origin, error) = (Address::Queue(name("jobs")), Some("failed".into()));
+    let origin = Address::Queue(name("jobs"));
+    let error = Some("failed".into());
     let history = fixture.peek("jobs.dlq").remove(0).0.history.expect("a history");
     assert_eq!(history.dead_letter, Some(DeadLetter { origin, attempts: 3, error, at: Timestamp(2007) }));
     let redrive = Operation::Redrive { queue: name("jobs.dlq"), to: None, from: Offset(0), up_to: None };
@@ -204,7 +206,8 @@ fn poison_message_leaves_an_inbox_whose_consumers_keep_dying() {
     assert_eq!(fixture.operate(Operation::UpdateInboxRetry { client: name("a"), settings }), Ok(Outcome::Done));
     fixture.send_runs(Target::Client("a"), &[""; 2]);
     for (epoch, attempts) in (0..).zip([&[1, 1][..], &[2, 1], &[1]]) {
-        let (request_id, expected) = (fixture.request_id(), Epoch(epoch));
+        let request_id = fixture.request_id();
+        let expected = Epoch(epoch);
         fixture.request(Attach::inbox(request_id, "a", "server", 9).at(expected));
         assert_eq!(Vec::from_iter(fixture.inbox("a").iter().map(|(delivery, _)| delivery.attempt())), attempts);
     }
@@ -284,11 +287,13 @@ fn restore_returns_leases_and_rejects_old_ids() {
     fixture.retain(Some(Retention::default()));
     fixture.send_runs(JOBS, &["k", "k", ""]);
     fixture.send_runs(EVENTS, &[""; 2]);
-    let (request_id, old) = (fixture.request_id() + 1, fixture.consume(9));
+    let request_id = fixture.request_id() + 1;
+    let old = fixture.consume(9);
     fixture.settle(old, 1..=2, Extend { lease_ms: None });
     let open = |expected| Attach::cursor(1000, "events", name("c"), Start::Offset(Offset(2))).at(expected);
     let Response::Attached(opened) = fixture.request(open(Epoch(0))) else { panic!("no cursor") };
-    let (epoch, bookmark) = (opened.link.epoch, opened.bookmark());
+    let epoch = opened.link.epoch;
+    let bookmark = opened.bookmark();
     let queue = fixture.state.id_of(NamespaceId::DEFAULT, &Address::Queue(name("jobs")));
 
     fixture.restore(IdBase(1 << 44));

@@ -22,7 +22,8 @@ impl Fixture {
     /// The step that a leader would propose now, if one is due.
     fn step(&self) -> Option<Command<'static>> {
         let due = self.state.due_schedules(restante_proto::NamespaceId::DEFAULT, Timestamp(self.time)).next()?;
-        let (first, last) = (due.handled_up_to.0 / 1000 + 1, self.time / 1000);
+        let first = due.handled_up_to.0 / 1000 + 1;
+        let last = self.time / 1000;
         Some(Command::AdvanceSchedule(ScheduleStep {
             schedule: due.id,
             revision: due.revision,
@@ -84,7 +85,8 @@ fn rejected_occurrence_stays_due_until_it_fits() {
 fn overlapping_occurrence_is_skipped_or_waits() {
     for (overlap, blocked, overlapped) in [(OverlapPolicy::Skip, 0, 2), (OverlapPolicy::Wait, 2, 0)] {
         let mut fixture = Fixture::with_queue(&[]);
-        let (_, consumer) = (fixture.put(every_second(overlap)), fixture.consume(9));
+        let _ = fixture.put(every_second(overlap));
+        let consumer = fixture.consume(9);
         fixture.step_at(3000);
         assert_eq!((fixture.stats("jobs").blocked, fixture.status().overlapped), (blocked, overlapped));
         fixture.settle(consumer, 1..=1, Settlement::Ack);
@@ -98,7 +100,8 @@ fn paused_schedule_ignores_a_step_in_flight_and_misses_nothing() {
     let mut fixture = Fixture::with_queue(&[]);
     fixture.put(every_second(OverlapPolicy::Allow)).unwrap();
     fixture.time = 1000;
-    let (step, pause) = (fixture.step().unwrap(), |paused| Operation::PauseSchedule { name: name("tick"), paused });
+    let step = fixture.step().unwrap();
+    let pause = |paused| Operation::PauseSchedule { name: name("tick"), paused };
     fixture.operate(pause(true)).unwrap();
     fixture.run(step);
     fixture.time = 5500;

@@ -40,7 +40,10 @@ fn fixture() -> Fixture {
     it.retain(Some(Retention::default()));
     let request_id = it.request_id();
     it.request(samples::register(request_id, "bob", "server"));
-    set_inbox(&mut it, |inbox| (inbox.overflow, inbox.retain_messages) = (Overflow::DropOldest, 100_000));
+    set_inbox(&mut it, |inbox| {
+        inbox.overflow = Overflow::DropOldest;
+        inbox.retain_messages = 100_000;
+    });
     set_retry(&mut it, RetrySetting::MaxBackoffMs(LONG_MS));
     set_retry(&mut it, RetrySetting::BackoffMs(LONG_MS));
     it
@@ -97,7 +100,8 @@ fn send_with_keys(it: &mut Fixture, count: u64) {
 fn send_and_ack(it: &mut Fixture, count: u64) {
     send(it, BOB, count);
     let InboxInfo { registration, stats, .. } = inbox(it);
-    let (request_id, up_to) = (Some(it.request_id()), Offset(stats.counters.received));
+    let request_id = Some(it.request_id());
+    let up_to = Offset(stats.counters.received);
     it.run(Command::Ack { request_id, registration, epoch: Epoch(0), up_to, ranges: Vec::new(), name: Some("bob") });
 }
 
@@ -109,7 +113,8 @@ fn fail_in_queue(it: &mut Fixture, count: u64, delay_ms: Option<u64>) {
 
 fn fail_in_inbox(it: &mut Fixture, count: u64, delay_ms: Option<u64>) {
     send(it, BOB, count);
-    let (registration, epoch) = (inbox(it).registration, Epoch(0));
+    let registration = inbox(it).registration;
+    let epoch = Epoch(0);
     for offset in (1..=count).map(Offset) {
         let nack = Nack::Retry { delay_ms, error: None };
         it.operate(Operation::NackInbox { client: name("bob"), registration, epoch, offset, nack }).expect("a message");
@@ -289,7 +294,8 @@ fn cursor_lag_leaves_out_removed_messages_without_a_scan() {
     it.advance(SHORT_MS);
     it.flush();
     for next in [1, 2, 3, 64, 65, 66, 2048, 2049, 2050, 6000, 6001, 6400, 6501] {
-        let (topic, name) = (name("events"), name("audit"));
+        let topic = name("events");
+        let name = name("audit");
         let to = Start::Offset(Offset(next));
         it.operate(Operation::MoveCursor { topic: topic.clone(), name: name.clone(), to }).unwrap();
         let reads = it.reads(|it| {

@@ -92,12 +92,14 @@ fn large_redrive_and_cancellation_take_several_requests() {
     let mut fixture = Fixture::with_queue(&[]);
     fixture.create("other", &[]);
     fixture.send_runs(JOBS, &["k"; MANY]);
-    let (mut range, mut steps) = (Some((Offset(0), Offset(u64::MAX))), 0);
+    let mut range = Some((Offset(0), Offset(u64::MAX)));
+    let mut steps = 0;
     while let Some((from, up_to)) = range {
         let redrive = Operation::Redrive { queue: name("jobs"), to: Some(name("other")), from, up_to: Some(up_to) };
         let Ok(Outcome::Redriven { next, skipped: 0, .. }) = fixture.operate(redrive) else { panic!("no redrive") };
         fixture.send_runs(JOBS, &[""]);
-        (range, steps) = (next, steps + 1);
+        range = next;
+        steps += 1;
     }
     assert!(steps > 1);
     assert_eq!((fixture.stats("other").blocked, fixture.stats("jobs").held()), (MANY as u64 - 1, steps));
@@ -199,7 +201,8 @@ fn wide_settlements_have_short_answers_and_a_budget_per_entry() {
     // Every other message is blocked, so no two leases are stored together.
     let keys = Vec::from_iter((0..2 * MANY).map(|n| (n / 2).to_string()));
     fixture.send_runs(JOBS, &Vec::from_iter(keys.iter().map(String::as_str)));
-    let (consumer, extend) = (fixture.consume(MANY as u32), Settlement::Extend { lease_ms: None });
+    let consumer = fixture.consume(MANY as u32);
+    let extend = Settlement::Extend { lease_ms: None };
     let settle = |last| {
         let settlements = vec![(Tags { first: Tag(1), last: Tag(last) }, extend.clone())];
         Command::Settle { request_id: 0, consumer, started: Tag(0), settlements, prefetch: None }

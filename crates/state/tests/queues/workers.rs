@@ -55,7 +55,8 @@ impl Fixture {
 fn repeated_deaths_halve_the_group_until_the_poison_job_is_alone() {
     let mut fixture = Fixture::with_queue(&[attempts(2), NO_BACKOFF]).upgraded();
     fixture.send_runs(JOBS, &[""; 8]);
-    let (mut consumer, mut died_among) = (fixture.worker("jobs", 1, 8), Vec::new());
+    let mut consumer = fixture.worker("jobs", 1, 8);
+    let mut died_among = Vec::new();
     for _ in 0..20 {
         if fixture.offsets(consumer).contains(&1) {
             died_among.push(fixture.offsets(consumer).len());
@@ -129,7 +130,8 @@ fn declined_job_visits_each_build_once() {
 #[test]
 fn declined_job_times_out_only_while_no_worker_can_take_it() {
     let mut fixture = Fixture::with_queue(&[]).upgraded();
-    let (consumer, prefetch) = (fixture.worker("jobs", 1, 1), Some(PrefetchChange { revision: 1, prefetch: 0 }));
+    let consumer = fixture.worker("jobs", 1, 1);
+    let prefetch = Some(PrefetchChange { revision: 1, prefetch: 0 });
     fixture.run(Command::Settle { request_id: 0, consumer, started: Tag(0), settlements: vec![], prefetch });
     fixture.send_runs(JOBS, &[""]);
     let old = fixture.worker("jobs", 2, 1);
@@ -187,7 +189,8 @@ fn excess_dead_letters_count_against_their_own_queue_only() {
     let settings =
         [QueueSetting::MaxMessages(Some(2)), QueueSetting::Retry(RetrySetting::DeadLetterQueue(Some(name("dead"))))];
     ["jobs", "other"].iter().for_each(|queue| fixture.create(queue, &settings));
-    let (consumer, full) = (fixture.consume(1), SendOutcome::Rejected(SendRejection::QueueFull));
+    let consumer = fixture.consume(1);
+    let full = SendOutcome::Rejected(SendRejection::QueueFull);
     // The nine dead letters from before the upgrade do not count.
     for tag in 1..=15 {
         fixture = if tag == 10 { fixture.upgraded() } else { fixture };
@@ -219,7 +222,8 @@ fn consumer_that_names_several_builds_gets_none_of_its_jobs_back() {
 fn suspect_that_an_old_worker_declines_is_isolated_on_a_new_one() {
     let mut fixture = Fixture::with_queue(&[NO_BACKOFF]).upgraded();
     fixture.send_runs(JOBS, &[""; 2]);
-    let (first, new) = (fixture.worker("jobs", 1, 1), fixture.worker("jobs", 2, 1));
+    let first = fixture.worker("jobs", 1, 1);
+    let new = fixture.worker("jobs", 2, 1);
     fixture.crash(first);
     let second = fixture.worker("jobs", 3, 1);
     fixture.crash(second);

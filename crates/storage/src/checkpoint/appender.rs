@@ -57,7 +57,8 @@ impl Appender {
         base: Option<&Version>,
         inventory: &mut Inventory,
     ) -> Result<Vec<Edit<'a>>, StorageError> {
-        let (mut edits, mut replaced) = (Vec::new(), Vec::new());
+        let mut edits = Vec::new();
+        let mut replaced = Vec::new();
         for change in changes {
             if let Change::Expire { before } = change
                 && inventory.trees[TreeKind::Expiring as usize].expire(*before)

@@ -93,7 +93,8 @@ impl ChecksummedFile {
                 if crc32c(&block) != before {
                     return Err(self.mark_damaged(number));
                 }
-                let (from, to) = (offset.max(start), end.min(start + BLOCK_BYTES));
+                let from = offset.max(start);
+                let to = end.min(start + BLOCK_BYTES);
                 block[(from - start) as usize..(to - start) as usize]
                     .copy_from_slice(&data[(from - offset) as usize..(to - offset) as usize]);
                 Some(crc32c(&block))

@@ -87,12 +87,14 @@ impl Checkpoint {
             return Ok(false);
         }
         let inventory = inner.current()?.inventory.clone();
-        let (mut tree, commit) = (inventory.trees[kind as usize].clone(), inventory.commit);
+        let mut tree = inventory.trees[kind as usize].clone();
+        let commit = inventory.commit;
         drop(inventory);
         if tree.levels.is_empty() {
             return Ok(false);
         }
-        let (free, skipped) = (inner.disk.free_bytes()?, &inner.blocks.skipped[kind as usize]);
+        let free = inner.disk.free_bytes()?;
+        let skipped = &inner.blocks.skipped[kind as usize];
         let policy = Policy {
             kind,
             file_bytes: inner.settings.sorted_file_bytes,
@@ -145,7 +147,8 @@ impl Checkpoint {
         if moving.is_none() && emptiest(u64::MAX).is_none() {
             return Ok(false);
         }
-        let (commit, free) = (version.inventory.commit, inner.disk.free_bytes()?);
+        let commit = version.inventory.commit;
+        let free = inner.disk.free_bytes()?;
         // Running out of space can force a verification of the whole catalog file, so do not repeat a hopeless step.
         if compaction.out_of_space.is_some_and(|before| commit == before.0 && free <= before.1) {
             return Ok(false);
@@ -167,7 +170,8 @@ impl Checkpoint {
                 Err(error) => return Err(error),
             }
         }
-        (compaction.moving, compaction.out_of_space) = (Some((number, next)), None);
+        compaction.moving = Some((number, next));
+        compaction.out_of_space = None;
         Ok(true)
     }
 
@@ -186,7 +190,8 @@ impl Checkpoint {
             return Ok(false);
         }
         let version = inner.current()?;
-        let (file, records) = (version.catalog.blocks().len()?, version.inventory.catalog_bytes);
+        let file = version.catalog.blocks().len()?;
+        let records = version.inventory.catalog_bytes;
         if file < min_bytes || records > file / REWRITE_RATIO || version.view.meta()?.is_none() {
             return Ok(false);
         }
@@ -267,7 +272,8 @@ impl Inner {
         if offset >= end {
             return Err(FileId::Segment(number).damaged("lacks some of its live records"));
         }
-        let (file, step) = (self.files.open_file(FileId::Segment(number))?, self.settings.compaction_step_bytes);
+        let file = self.files.open_file(FileId::Segment(number))?;
+        let step = self.settings.compaction_step_bytes;
         let mut live = Vec::new();
         let next = read_records(&*file, FileId::Segment(number), (offset, end), step, |record| {
             let stored = version.stored(record.key())?;
@@ -288,7 +294,8 @@ impl Inner {
         let mut inventory = Inventory { catalog_bytes: 0, ..Inventory::clone(&version.inventory) };
         let mut entries = version.view.entries(Bound::Unbounded, Bound::Unbounded)?;
         loop {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
+            let mut batch = Vec::new();
+            let mut bytes = 0;
             for entry in entries.by_ref() {
                 let entry = entry?;
                 bytes += entry.0.len() + entry.1.len();

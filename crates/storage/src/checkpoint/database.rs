@@ -192,7 +192,8 @@ fn put_meta(table: &mut TableMut<'_>, key: &[u8], value: &[u8]) -> Result<(), St
 }
 
 fn apply(table: &mut TableMut<'_>, edits: &[Edit<'_>], inventory: &mut Inventory) -> Result<(), StorageError> {
-    let (mut rest, mut buffer) = (edits, Vec::new());
+    let mut rest = edits;
+    let mut buffer = Vec::new();
     while let [first, following @ ..] = rest {
         let done = match *first {
             Edit { key, value: Some(value) } => {
@@ -247,11 +248,15 @@ fn remove_run(
     edits: &[Edit<'_>],
     inventory: &mut Inventory,
 ) -> Result<usize, StorageError> {
-    let (mut neighbors, mut last) = (0, first);
+    let mut neighbors = 0;
+    let mut last = first;
     for (edit, found) in edits.iter().zip(table.range(first..)?) {
         let (found, stored) = found?;
         match *edit {
-            Edit { key, value: None } if key == found.value() => (neighbors, last) = (neighbors + 1, key),
+            Edit { key, value: None } if key == found.value() => {
+                neighbors += 1;
+                last = key;
+            }
             _ => break,
         }
         count_removal(inventory, last, stored.value());
@@ -301,7 +306,8 @@ impl View {
     pub fn new(open: &RedbFile) -> Result<Self, StorageError> {
         catch_redb_panic(|| {
             let transaction = open.database()?.begin_read()?;
-            let (state, meta) = (transaction.open_table(STATE)?, transaction.open_table(META)?);
+            let state = transaction.open_table(STATE)?;
+            let meta = transaction.open_table(META)?;
             Ok(Self { state, meta, _transaction: transaction })
         })
     }

@@ -65,7 +65,8 @@ impl Files {
         inventory: &Inventory,
         found: &[FileId],
     ) -> Result<Self, StorageError> {
-        let (next, listed) = (found.iter().map(|id| id.number() + 1), inventory.files());
+        let next = found.iter().map(|id| id.number() + 1);
+        let listed = inventory.files();
         let retired = found.iter().filter(|id| !listed.contains_key(id)).map(|id| (*id, 0)).collect();
         // A pointer has 32 bits for the offset.
         settings.segment_bytes = settings.segment_bytes.clamp(1, u32::MAX.into());
@@ -246,7 +247,8 @@ impl Files {
                 FileId::Segment(_) => (&mut total.segments, &mut total.segment_bytes),
                 FileId::Sorted(_) => (&mut total.sorted_files, &mut total.sorted_bytes),
             };
-            (*count, *bytes) = (*count + 1, *bytes + length);
+            *count += 1;
+            *bytes += length;
         }
         total
     }
@@ -277,7 +279,8 @@ impl Files {
     pub fn set_incoming_bytes(&self, snapshot: u64, segment_bytes: u64, sorted_bytes: u64) -> Result<(), StorageError> {
         let mut names = self.names.lock();
         let incoming = names.incoming(snapshot)?;
-        (incoming.segment_bytes, incoming.sorted_bytes) = (segment_bytes, sorted_bytes);
+        incoming.segment_bytes = segment_bytes;
+        incoming.sorted_bytes = sorted_bytes;
         Ok(())
     }
 

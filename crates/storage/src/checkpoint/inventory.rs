@@ -64,7 +64,8 @@ impl Inventory {
 
     /// Returns the length of each file that `other` does not have.
     pub fn difference(&self, other: &Self) -> BTreeMap<FileId, u64> {
-        let (mut files, others) = (self.files(), other.files());
+        let mut files = self.files();
+        let others = other.files();
         files.retain(|id, _| !others.contains_key(id));
         files
     }

@@ -196,7 +196,9 @@ impl Checkpoint {
     pub fn open_with(disk: Arc<dyn Disk>, settings: CheckpointSettings) -> Result<Self, StorageError> {
         disk.create_directory(DIRECTORY)?;
         disk.sync_directory("")?;
-        let (mut temporaries, mut exists, mut found) = (0, false, Vec::new());
+        let mut temporaries = 0;
+        let mut exists = false;
+        let mut found = Vec::new();
         for name in disk.list(DIRECTORY)? {
             let path = format!("{DIRECTORY}/{name}");
             exists |= path == PATH;
@@ -398,7 +400,8 @@ impl Checkpoint {
     pub fn usage(&self) -> Result<CheckpointUsage, StorageError> {
         let others = self.inner.files.unreferenced();
         let version = self.inner.current()?;
-        let (inventory, total) = (&version.inventory, version.inventory.total());
+        let inventory = &version.inventory;
+        let total = version.inventory.total();
         Ok(CheckpointUsage {
             catalog_bytes: version.catalog.blocks().len()?,
             catalog_live_bytes: inventory.catalog_bytes,
@@ -510,7 +513,8 @@ impl Inner {
         write: impl FnOnce(&mut Appender, &Version, &mut Inventory) -> Result<Vec<Edit<'a>>, StorageError>,
     ) -> Result<(), StorageError> {
         let version = self.current()?;
-        let (catalog, mut inventory) = (version.catalog.clone(), Inventory::clone(&version.inventory));
+        let catalog = version.catalog.clone();
+        let mut inventory = Inventory::clone(&version.inventory);
         let mut appender = Appender::for_commit(self.files.clone(), &inventory, excluded);
         let written = write(&mut appender, &version, &mut inventory);
         drop(version);

@@ -143,8 +143,10 @@ impl Record {
 
     /// Verifies that `bytes` is exactly the record that was written at `offset`.
     pub fn verify(file: u64, offset: u64, bytes: Bytes) -> Option<Self> {
-        let (offset, length) = (u32::try_from(offset).ok()?, u32::try_from(bytes.len()).ok()?);
-        let (crc, value_at) = (u32_at(&bytes, 0)?, HEADER_BYTES + u32_at(&bytes, 4)? as usize);
+        let offset = u32::try_from(offset).ok()?;
+        let length = u32::try_from(bytes.len()).ok()?;
+        let crc = u32_at(&bytes, 0)?;
+        let value_at = HEADER_BYTES + u32_at(&bytes, 4)? as usize;
         let is_intact =
             Self::length(&bytes) == Some(length.into()) && crc == crc32c_append(crc_seed(file, offset), &bytes[4..]);
         is_intact.then_some(Self { pointer: Pointer { file, offset, length, crc }, bytes, value_at })
@@ -195,7 +197,8 @@ impl RecordWriter {
         let too_large =
             |_| io::Error::new(io::ErrorKind::InvalidInput, format!("a record of {value_bytes} bytes is too large"));
         let length = u32::try_from(HEADER_BYTES + key.len() + value_bytes).map_err(too_large)?;
-        let (offset, start) = (u32::try_from(self.len()).map_err(too_large)?, self.buffer.len());
+        let offset = u32::try_from(self.len()).map_err(too_large)?;
+        let start = self.buffer.len();
         let (copied, uncopied) = content.split_at(if content.len() < UNCOPIED_BYTES_MIN { content.len() } else { 0 });
         for field in [0, key.len() as u32, value_bytes as u32] {
             self.buffer.extend_from_slice(&field.to_le_bytes());

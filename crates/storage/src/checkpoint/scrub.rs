@@ -73,7 +73,8 @@ impl Checkpoint {
                 return Err(StorageError::damaged_file("the file is missing"));
             }
         }
-        let (file, blocks) = (version.catalog.blocks(), max_bytes.div_ceil(BLOCK_BYTES).max(1));
+        let file = version.catalog.blocks();
+        let blocks = max_bytes.div_ceil(BLOCK_BYTES).max(1);
         match file.scrub(block, blocks) {
             // The file was reopened meanwhile, so new writes look like damage. Retry this block.
             Err(_) if version.catalog.is_detached() => Ok((Some(Position::Catalog { block }), 0)),

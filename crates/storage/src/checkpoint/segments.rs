@@ -18,7 +18,9 @@ pub fn read_values(files: &Files, wanted: &[(&[u8], Pointer)]) -> Vec<Result<Byt
     let mut values = Vec::with_capacity(wanted.len());
     let mut rest = wanted;
     while let [(_, first), following @ ..] = rest {
-        let (start, mut end, mut count) = (first.start(), first.end(), 1);
+        let start = first.start();
+        let mut end = first.end();
+        let mut count = 1;
         for (_, next) in following {
             // A gap no longer than the record at most doubles the memory that the values keep alive.
             let is_near = next.file == first.file
@@ -27,7 +29,8 @@ pub fn read_values(files: &Files, wanted: &[(&[u8], Pointer)]) -> Vec<Result<Byt
             if !is_near {
                 break;
             }
-            (end, count) = (next.end(), count + 1);
+            end = next.end();
+            count += 1;
         }
         let (together, later) = rest.split_at(count);
         rest = later;

@@ -35,7 +35,8 @@ pub struct SnapshotReader {
 impl SnapshotReader {
     pub(super) fn new(inner: &Arc<Inner>) -> Result<Self, StorageError> {
         let version = inner.current()?;
-        let (catalog_bytes, _exported) = (version.catalog.blocks().len()?, inner.files.export(&version.inventory));
+        let catalog_bytes = version.catalog.blocks().len()?;
+        let _exported = inner.files.export(&version.inventory);
         Ok(Self { version, _exported, catalog_bytes, inner: Arc::downgrade(inner) })
     }
 
@@ -103,7 +104,9 @@ impl SnapshotReader {
             tracing::warn!("disk space is low; aborting a slow snapshot or backup reader, which must start over");
             return Err(StorageError::ReaderTooSlow);
         }
-        let (mut entries, mut bytes, mut end) = (Vec::new(), 0, true);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        let mut end = true;
         for entry in self.version.entries(after.map_or(Bound::Unbounded, Bound::Excluded), None)? {
             let entry = entry?;
             let length = LENGTHS_BYTES + entry.0.len() + value_bytes(&entry)?;
@@ -144,8 +147,8 @@ pub struct SnapshotWriter {
 
 impl SnapshotWriter {
     pub(super) fn new(inner: Arc<Inner>, number: u64) -> Result<Self, StorageError> {
-        let (catalog, appender) =
-            (inner.create_catalog(&temporary(number))?, Appender::for_snapshot(inner.files.clone(), number));
+        let catalog = inner.create_catalog(&temporary(number))?;
+        let appender = Appender::for_snapshot(inner.files.clone(), number);
         let inventory = Inventory::default();
         Ok(Self { inner, number, catalog, appender, inventory, last_key: Vec::new(), end: false, has_failed: false })
     }

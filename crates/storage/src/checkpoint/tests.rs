@@ -141,9 +141,12 @@ fn flushed_changes_survive_restart() {
 #[test]
 fn key_runs_stop_at_interleaved_keys() {
     let checkpoint = open(&FaultDisk::new()).unwrap();
-    let (mut state, mut rng) = (State::new(), SplitMix64(11));
+    let mut state = State::new();
+    let mut rng = SplitMix64(11);
     let run = |rng: &mut SplitMix64| {
-        let (from, length, step) = (rng.below(400), rng.below(150), 1 + rng.below(3));
+        let from = rng.below(400);
+        let length = rng.below(150);
+        let step = 1 + rng.below(3);
         (from..from + length).step_by(step as usize).map(key)
     };
     for round in 0..100 {
@@ -182,7 +185,8 @@ fn flush_is_atomic_across_crashes() {
     for seed in 0..60 {
         let mut rng = SplitMix64(seed);
         let mut disk = FaultDisk::new();
-        let (mut state, mut meta) = (State::new(), 0u64);
+        let mut state = State::new();
+        let mut meta = 0u64;
         let mut next: Option<State> = None;
         for _ in 0..12 {
             let after = rng.below(120);
@@ -190,7 +194,8 @@ fn flush_is_atomic_across_crashes() {
             if let Ok(checkpoint) = open(&disk).inspect_err(|e| assert!(matches!(e, StorageError::Io(_)), "{e}")) {
                 let found = checkpoint.meta().unwrap().map_or(0, |m| u64::from_le_bytes(m[..].try_into().unwrap()));
                 if found == meta + 1 {
-                    (state, meta) = (next.clone().unwrap(), found);
+                    state = next.clone().unwrap();
+                    meta = found;
                 }
                 assert_eq!(found, meta, "seed {seed}");
                 assert_eq!(contents(&checkpoint).unwrap(), state, "seed {seed}");
@@ -205,7 +210,10 @@ fn flush_is_atomic_across_crashes() {
                         checkpoint.flush(&changes, &(meta + 1).to_le_bytes())
                     };
                     match flushed {
-                        Ok(()) => (state, meta) = (after, meta + 1),
+                        Ok(()) => {
+                            state = after;
+                            meta += 1;
+                        }
                         Err(StorageError::Io(_)) => break,
                         Err(error) => panic!("seed {seed}: {error}"),
                     }
@@ -243,7 +251,8 @@ fn chunks(reader: &SnapshotReader, max_bytes: usize) -> Vec<Chunk> {
 
 #[test]
 fn snapshot_is_consistent_and_installs() {
-    let (one, two) = (open(&FaultDisk::new()).unwrap(), FaultDisk::new());
+    let one = open(&FaultDisk::new()).unwrap();
+    let two = FaultDisk::new();
     let changes: Vec<Change> = (0..300).map(|i| put(key(i), vec![1; 500])).collect();
     one.flush(&changes, b"1").unwrap();
     let reader = one.snapshot().unwrap();
@@ -317,7 +326,8 @@ fn bit_flips_are_detected_or_harmless() {
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     let mut rng = SplitMix64(7);
-    let (mut damaged, mut harmless) = (0, 0);
+    let mut damaged = 0;
+    let mut harmless = 0;
     let length = files[PATH].len() as u64;
     let offsets: Vec<u64> = (0..400).chain((0..600).map(|_| rng.below(length))).collect();
     for at in offsets {
@@ -342,7 +352,8 @@ fn scrub(checkpoint: &Checkpoint) -> (Result<(), StorageError>, u32) {
 }
 
 fn scrub_from(checkpoint: &Checkpoint, from: CheckpointCursor, max_bytes: u64) -> (Result<(), StorageError>, u32) {
-    let (mut next, mut steps) = (Some(from), 0);
+    let mut next = Some(from);
+    let mut steps = 0;
     while let Some(cursor) = next {
         match checkpoint.scrub(cursor, max_bytes) {
             Ok((then, _)) => next = then,
@@ -532,7 +543,8 @@ fn compaction_frees_disk_space() {
     // Keep every 200th record so that live data is scattered through the file.
     let drained: Vec<Change> = (0..10_000).filter(|i| i % 200 != 7).map(|i| Change::Remove { key: key(i) }).collect();
     checkpoint.flush(&drained, b"drained").unwrap();
-    let (full, before) = (checkpoint.bytes_on_disk().unwrap(), contents(&checkpoint).unwrap());
+    let full = checkpoint.bytes_on_disk().unwrap();
+    let before = contents(&checkpoint).unwrap();
     assert!(full > 40_000_000 && before.len() == 50);
     let reader = checkpoint.snapshot().unwrap();
     assert!(!checkpoint.compact_catalog(full + 1, &|| true).unwrap(), "the file is too small");

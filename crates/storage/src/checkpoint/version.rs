@@ -61,7 +61,8 @@ impl Version {
         files: &Arc<Files>,
         blocks: &Arc<BlockReader>,
     ) -> Result<Self, StorageError> {
-        let (view, inventory) = (View::new(&catalog)?, files.pin(inventory));
+        let view = View::new(&catalog)?;
+        let inventory = files.pin(inventory);
         Ok(Self { view, catalog, inventory, files: files.clone(), blocks: blocks.clone(), paused: Mutex::default() })
     }
 
@@ -152,7 +153,8 @@ impl Version {
             Some(scan) => scan,
             None => {
                 // The scan may be continued up to the end of the prefix.
-                let (end, hash) = ([&from[..FIRST_ID_END], &[u8::MAX; 64]].concat(), kind.filter_hash(from));
+                let end = [&from[..FIRST_ID_END], &[u8::MAX; 64]].concat();
+                let hash = kind.filter_hash(from);
                 let is_wanted = |level: &Level| {
                     level.files_within(from, &end).try_fold(false, |is_found, file| {
                         Ok(is_found || kind != TreeKind::Backlog || self.blocks.may_contain(file, hash)?)
@@ -279,7 +281,9 @@ pub struct Records {
 impl Records {
     /// Reads the next record, or the next consecutive records that hold contents.
     fn fill(&mut self) {
-        let (mut pointers, mut bytes, mut other) = (Vec::new(), 0, None);
+        let mut pointers = Vec::new();
+        let mut bytes = 0;
+        let mut other = None;
         let batch_bytes = self.entries.version.files.settings.batch_bytes as u64;
         while other.is_none() && pointers.len() < BATCH_RECORDS_MAX && bytes < batch_bytes {
             match self.entries.next() {

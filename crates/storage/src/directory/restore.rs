@@ -152,7 +152,8 @@ fn copy_checkpoint(from: &dyn Disk, to: &dyn Disk) -> io::Result<()> {
     let mut buffer = Vec::new();
     for name in from.list(CHECKPOINT)? {
         let path = format!("{CHECKPOINT}/{name}");
-        let (source, copy) = (from.open(&path, OpenMode::Existing)?, to.open(&path, OpenMode::CreateNew)?);
+        let source = from.open(&path, OpenMode::Existing)?;
+        let copy = to.open(&path, OpenMode::CreateNew)?;
         let length = source.len()?;
         for at in (0..length).step_by(COPY_BYTES as usize) {
             buffer.resize((length - at).min(COPY_BYTES) as usize, 0);

@@ -99,7 +99,8 @@ impl BatchBuilder {
         bytes[4..8].copy_from_slice(&(layout.payload as u32).to_le_bytes());
         bytes[8..16].copy_from_slice(&number.to_le_bytes());
         bytes[16..20].copy_from_slice(&records.to_le_bytes());
-        let (mut checksums, seed) = (vec![0; layout.bytes() / SECTOR], seed(salt, number, 0));
+        let mut checksums = vec![0; layout.bytes() / SECTOR];
+        let seed = seed(salt, number, 0);
         for i in 0..layout.data {
             let sector = 1 + layout.continuation + i;
             checksums[sector] = crc32c(&bytes[sector * SECTOR..][..SECTOR]);

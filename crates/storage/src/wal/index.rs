@@ -50,7 +50,8 @@ impl Bounds {
 
     fn normalize_empty(&mut self) {
         if self.next <= self.base {
-            (self.base, self.next) = (self.floor, self.floor);
+            self.base = self.floor;
+            self.next = self.floor;
         }
     }
 }

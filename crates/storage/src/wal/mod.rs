@@ -311,7 +311,8 @@ impl Wal {
         let state = self.handle.shared.state.lock();
         let available = state.segment_free_bytes.max(state.spare.as_ref().map_or(0, |spare| spare.bytes));
         let layout = batch::Layout::of((bytes + state.queued_bytes() + state.writing_bytes) as usize);
-        let (needed, is_full) = (layout.bytes() as u64 + reserved, state.full);
+        let needed = layout.bytes() as u64 + reserved;
+        let is_full = state.full;
         drop(state);
         available >= needed || (!is_full && space::can_allocate(&self.handle.shared, bytes + reserved))
     }

@@ -62,7 +62,9 @@ pub fn recover(disk: &dyn Disk, shard: ShardId, cache_bytes: u64) -> Result<Reco
     disk.create_directory(segment::DIRECTORY)?;
     disk.sync_directory("")?;
     let marker = newest::read(disk)?;
-    let (mut numbers, mut leftovers, mut last) = (Vec::new(), Vec::new(), marker.map_or(0, |marker| marker.newest));
+    let mut numbers = Vec::new();
+    let mut leftovers = Vec::new();
+    let mut last = marker.map_or(0, |marker| marker.newest);
     for name in disk.list(segment::DIRECTORY)? {
         match segment::parse(&name) {
             EntryName::Segment(number) => numbers.push(number),
@@ -155,7 +157,8 @@ type Opened = (Segment, SegmentStart);
 /// An undersized spare is normally removed before a larger one is created, but stays if the disk is too full to update
 /// the marker. It is not a gap, because the next used segment names a different predecessor.
 fn open_all(disk: &dyn Disk, shard: ShardId, numbers: &[u64]) -> Result<(Vec<Opened>, Vec<u64>), WalError> {
-    let (mut all, mut skipped) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut skipped = Vec::new();
     // The predecessor named by the next used segment.
     let mut previous = None;
     for &number in numbers.iter().rev() {

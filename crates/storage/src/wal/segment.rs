@@ -223,7 +223,10 @@ fn read_header(file: Arc<dyn File>, shard: ShardId, number: u64) -> Result<Segme
     if !crc_ok {
         return Err(damaged("segment header checksum mismatch".to_owned()));
     }
-    let (header_shard, header_number, salt, bytes) = (u32_at(12) as u16, u64_at(16), u64_at(24), u64_at(32));
+    let header_shard = u32_at(12) as u16;
+    let header_number = u64_at(16);
+    let salt = u64_at(24);
+    let bytes = u64_at(32);
     if header_number != number || header_shard != shard {
         let reason = format!("the header is for segment {header_number} of shard {header_shard}");
         return Err(damaged(reason));

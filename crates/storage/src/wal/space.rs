@@ -42,7 +42,8 @@ pub fn create_segment(
     bytes: u64,
     reused: Option<&Retired>,
 ) -> io::Result<Segment> {
-    let (number, min_free) = (marker.newest, settings.reserve_bytes / 2);
+    let number = marker.newest;
+    let min_free = settings.reserve_bytes / 2;
     let bytes = bytes.next_multiple_of(SECTOR as u64);
     let free = disk.free_bytes()?;
     if free < min_free.saturating_add(bytes) {
@@ -190,7 +191,8 @@ async fn run_allocator(shared: Arc<Shared>) {
             if (no_space || low) && !state.full {
                 runtime::probe(Probe::DiskFull);
             }
-            (state.full, state.no_space) = (no_space || low, no_space);
+            state.full = no_space || low;
+            state.no_space = no_space;
             if let Ok(Some(segment)) = created {
                 if segment.bytes == shared.settings.segment_bytes {
                     let reused =
@@ -203,7 +205,8 @@ async fn run_allocator(shared: Arc<Shared>) {
                 } else if preferred > shared.settings.segment_bytes {
                     runtime::probe(Probe::WalSegmentEnlarged);
                 }
-                (state.spare, state.created_at) = (Some(segment), runtime::now());
+                state.spare = Some(segment);
+                state.created_at = runtime::now();
             }
             let done = !state.full && (state.has_spare() || poison.is_some());
             state.allocating = !done;
@@ -255,7 +258,8 @@ async fn run_cleaner(shared: Arc<Shared>) {
         }
         let task_shared = shared.clone();
         let (cleaned, left, retired) = runtime::blocking(move || {
-            let (ended, mut retired) = (task_shared.released.read(), Vec::new());
+            let ended = task_shared.released.read();
+            let mut retired = Vec::new();
             let cleaned =
                 if *ended { Ok(()) } else { clean(&*task_shared.disk, may_retire, &mut obsolete, &mut retired) };
             (cleaned, obsolete, retired)

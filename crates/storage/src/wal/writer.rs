@@ -88,7 +88,8 @@ pub async fn open(disk: Arc<dyn Disk>, mut settings: WalSettings) -> Result<Arc<
         last_batch_bytes: 0,
         segment_free_bytes: 0,
     };
-    let (state, ended) = (Mutex::new(state), RwLock::new(false));
+    let state = Mutex::new(state);
+    let ended = RwLock::new(false);
     let [work, space, garbage] = [(); 3].map(|()| Notify::new());
     let shared = Arc::new(Shared { disk, settings, state, work, space, garbage, released: ended });
     space::start_allocator(&shared);
@@ -205,7 +206,8 @@ impl Writer {
         let lazy: usize = state.lazy.values().map(|value| record::meta_bytes(value)).sum();
         let meta: usize = state.meta.values().map(|value| record::meta_bytes(value)).sum();
         let first = first.bytes();
-        let (mut bytes, mut count) = (first, 1);
+        let mut bytes = first;
+        let mut count = 1;
         while let Some(item) = state.queue.get(count)
             && bytes + item.bytes() <= BATCH_BYTES
         {
@@ -232,7 +234,8 @@ impl Writer {
             return Step::Wait;
         }
         // No spare exists, so take what fits in the current segment.
-        let (mut bytes, mut fits) = (lazy, 0);
+        let mut bytes = lazy;
+        let mut fits = 0;
         for item in state.queue.iter().take(count) {
             let reserved = if matches!(item, Item::Entries { .. }) { self.meta_reserve() } else { 0 };
             if Layout::of(bytes + item.bytes()).bytes() as u64 + reserved > available {
@@ -332,7 +335,8 @@ impl Writer {
         };
         let (items, locations, checksums, initialized_to, written, buffer, segment) =
             if is_small { runtime::blocking_briefly(write).await } else { runtime::blocking(write).await };
-        let (bytes, segment_number) = ((checksums.len() * SECTOR) as u64, segment.number);
+        let bytes = (checksums.len() * SECTOR) as u64;
+        let segment_number = segment.number;
         self.appending = Some(segment);
         self.initialized_to = initialized_to;
         if buffer.capacity() <= BUFFER_BYTES_MAX {

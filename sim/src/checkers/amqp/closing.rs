@@ -24,7 +24,8 @@ impl<'a> Socket<'a> {
 
     /// Whether a gate has refused, revoked or evicted it by a time.
     fn is_shut_out(&self, by: Duration) -> bool {
-        let (id, since) = (self.record.id, self.record.start.at);
+        let id = self.record.id;
+        let since = self.record.start.at;
         refusals(self.audit, id, since, by).next().is_some()
             || self.audit.decisions(id, since, by).any(|it| {
                 it.connection != Some(id)
@@ -78,7 +79,8 @@ impl Connection<'_> {
     fn is_forced(&self, by: Duration) -> bool {
         let Self { socket, audit, id, actor, .. } = *self;
         let close = Operation::Routing { connection: None, change: RoutingChange::CloseConnection(id).into() };
-        let (close, state) = (Action::Operate(close), audit.state(audit.state_at(by)));
+        let close = Action::Operate(close);
+        let state = audit.state(audit.state_at(by));
         socket.is_disturbed(by)
             || socket.is_shut_out(by)
             || state.is_deleted(actor)
@@ -106,7 +108,8 @@ impl Connection<'_> {
     }
 
     pub(super) fn check_closing(&self) -> Checked {
-        let (Self { socket, audit, .. }, closed) = (*self, self.socket.closed);
+        let Self { socket, audit, .. } = *self;
+        let closed = self.socket.closed;
         for &(at, channel, response) in &socket.received {
             let has_cause = match (channel, response) {
                 (0, Response::Close { code: 320, .. }) => self.is_forced(at.at),
@@ -135,7 +138,8 @@ impl Connection<'_> {
 
     /// The model ends the leases and the exclusive queues with their connection.
     fn check_end(&self) -> Checked {
-        let (Self { socket, audit, id, .. }, closed) = (*self, self.socket.closed);
+        let Self { socket, audit, id, .. } = *self;
+        let closed = self.socket.closed;
         let ended =
             audit.log.events.iter().find(|(_, event)| self.is_end(event)).map(|(state, _)| audit.time_of(*state));
         let until = ended.unwrap_or(audit.end.at);

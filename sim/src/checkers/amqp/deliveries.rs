@@ -71,7 +71,9 @@ impl<'a> Connection<'a> {
 
     /// Finds the lease of each delivery.
     fn follow(&self, consumers: &Consumers<'a>) -> Result<Delivered<'a>, Violation> {
-        let (socket, mut delivered, mut last_tags) = (self.socket, Delivered::new(), BTreeMap::new());
+        let socket = self.socket;
+        let mut delivered = Delivered::new();
+        let mut last_tags = BTreeMap::new();
         for &(at, channel, response) in &socket.received {
             let Response::Deliver { consumer, tag, message, .. } = response else { continue };
             let require = |holds, guarantee, rule| socket.require(holds, guarantee, at.at, rule, response);
@@ -173,7 +175,8 @@ impl<'a> Connection<'a> {
         let Self { socket, audit, .. } = *self;
         let ended = (grant.state..=audit.end.known).find(|state| !self.is_running(lease, *state));
         let until = ended.map_or(audit.end.at, |state| audit.time_of(state)).min(socket.closed.at);
-        let (seen, label) = (delivered.get(&lease), Label::of_content(&grant.stored.message.content));
+        let seen = delivered.get(&lease);
+        let label = Label::of_content(&grant.stored.message.content);
         let what = &(label.map(|it| it.to_string()), lease);
         socket.check_wait(audit.time_of(grant.state)..seen.map_or(until, |it| it.0.at), "a delivery", what)?;
         let asked = match seen {

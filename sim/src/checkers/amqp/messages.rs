@@ -35,7 +35,9 @@ pub(super) fn keys(message: &Message) -> Vec<String> {
 
 /// Whether `sent` has the body of `message`, and all that decides where it goes and when.
 pub(super) fn is_sent_as(message: &Message, sent: &Sent<'_>) -> bool {
-    let (envelope, table, properties) = (Envelope::of(&sent.content), table(&sent.content), &message.properties);
+    let envelope = Envelope::of(&sent.content);
+    let table = table(&sent.content);
+    let properties = &message.properties;
     let (exchange, routed) = match sent.to {
         Target::Queue(queue) => ("", vec![queue]),
         Target::Exchange(exchange) => (exchange, envelope.keys().collect()),
@@ -74,15 +76,19 @@ pub(super) fn is_same(published: &Message, seen: &Message) -> bool {
 
 /// Whether `seen` is a message of `queue`. It was `published` if it comes from an AMQP client.
 pub(super) fn shows(seen: &Message, queue: &str, stored: &Stored, published: Option<&Message>) -> bool {
-    let (content, rerouted, shown) = (&stored.message.content, stored.history.rerouted.as_deref(), headers(seen));
+    let content = &stored.message.content;
+    let rerouted = stored.history.rerouted.as_deref();
+    let shown = headers(seen);
     let envelope = Envelope::of(content);
     let route = match rerouted {
         Some(it) => (it.exchange.as_str(), it.routing_key.as_str()),
         None => (envelope.exchange.unwrap_or_default(), envelope.routing_key.unwrap_or(queue)),
     };
-    let (deaths, entries) = (rerouted.map_or(&[][..], |it| &it.deaths), items(shown.get("x-death")));
+    let deaths = rerouted.map_or(&[][..], |it| &it.deaths);
+    let entries = items(shown.get("x-death"));
     let has_properties = |published: &Message| {
-        let (mut expected, mut kept) = (published.clone(), headers(published));
+        let mut expected = published.clone();
+        let mut kept = headers(published);
         // A dead-letter routing key replaces all others.
         kept.retain(|name, _| name.as_str() != "CC" || rerouted.is_none_or(|it| it.has_copies));
         expected.properties = expected.properties.with_headers(kept.into());

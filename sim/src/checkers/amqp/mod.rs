@@ -98,10 +98,13 @@ fn sockets<'a>(audit: &'a Audit<'a>) -> BTreeMap<CallId, Socket<'a>> {
     let mut sockets = BTreeMap::new();
     for (order, entry) in audit.history.entries.iter().enumerate() {
         let Observation::Amqp(id, event) = &entry.observation else { continue };
-        let (now, record) = (Moment::new(audit.history, order, entry.at, entry.applied), audit.call(*id));
+        let now = Moment::new(audit.history, order, entry.at, entry.applied);
+        let record = audit.call(*id);
         let socket = sockets.entry(*id).or_insert_with(|| {
             let commands = audit.log.amqp.get(&id.to_string()).map_or(&[][..], Vec::as_slice);
-            let (server, sent, received) = Default::default();
+            let server = Default::default();
+            let sent = Default::default();
+            let received = Default::default();
             Socket { audit, record, server, sent, received, closed: record.released, hangup: None, commands }
         });
         match &**event {
@@ -115,10 +118,14 @@ fn sockets<'a>(audit: &'a Audit<'a>) -> BTreeMap<CallId, Socket<'a>> {
                     && asked.request.is_synchronous()
                     && asked.request.is_answered_by(response)
                 {
-                    (asked.answer, asked.end) = (Some(response), now);
+                    asked.answer = Some(response);
+                    asked.end = now;
                 }
             }
-            Event::Closed(hangup) => (socket.closed, socket.hangup) = (now, Some(hangup)),
+            Event::Closed(hangup) => {
+                socket.closed = now;
+                socket.hangup = Some(hangup);
+            }
         }
     }
     sockets
@@ -126,7 +133,8 @@ fn sockets<'a>(audit: &'a Audit<'a>) -> BTreeMap<CallId, Socket<'a>> {
 
 impl Socket<'_> {
     fn violation(&self, guarantee: Guarantee, at: Duration, rule: &str, what: &dyn Debug) -> Violation {
-        let (Record { id, process, .. }, what) = (self.record, brief(what));
+        let Record { id, process, .. } = self.record;
+        let what = brief(what);
         let label = what.split(|c: char| !c.is_alphanumeric()).find_map(|word| Label::of(word.as_bytes()));
         let subjects = label.map(|label| Subject::Message(label.0)).into_iter().chain([Subject::Call(id.0)]);
         subjects.fold(

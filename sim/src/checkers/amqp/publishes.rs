@@ -64,9 +64,11 @@ impl<'a> Connection<'a> {
     }
 
     pub(super) fn check_publishes(&self) -> Checked {
-        let (socket, mut labels) = (self.socket, BTreeSet::new());
+        let socket = self.socket;
+        let mut labels = BTreeSet::new();
         for sent in self.sends() {
-            let (label, at) = (Label::of_content(&sent.content), sent.logged.at);
+            let label = Label::of_content(&sent.content);
+            let at = sent.logged.at;
             let is_asked = socket.sent.iter().any(|it| {
                 matches!(it.request, Request::Publish { message, .. } if Label::of(&message.body) == label && messages::is_sent_as(message, &sent))
             });
@@ -93,7 +95,8 @@ impl<'a> Connection<'a> {
     }
 
     fn check_commits(&self, publishes: &[Publish<'_>]) -> Checked {
-        let (socket, mut next) = (self.socket, 0);
+        let socket = self.socket;
+        let mut next = 0;
         for publish @ Publish { asked, message, sent, .. } in publishes {
             match sent {
                 Some((position, sent)) => {
@@ -164,7 +167,8 @@ impl<'a> Connection<'a> {
 
     /// The codes with which its publishes may have closed a channel by a moment.
     pub(super) fn publish_failures(&self, channel: ChannelId, at: Moment) -> BTreeSet<u16> {
-        let (mut codes, cancel) = (BTreeSet::new(), Response::Cancelled(DIRECT_REPLY.to_owned()));
+        let mut codes = BTreeSet::new();
+        let cancel = Response::Cancelled(DIRECT_REPLY.to_owned());
         let has_lost_replies = self.socket.received.iter().any(|it| (it.1, it.2) == (channel, &cancel));
         for publish @ Publish { asked, message, .. } in
             self.publishes(channel).iter().filter(|it| it.asked.sent.at <= at.at)

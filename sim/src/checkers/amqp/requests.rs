@@ -137,8 +137,10 @@ impl<'a> Connection<'a> {
     }
 
     fn check_answer(&self, asked: &'a Asked<'a>, answer: &Response) -> Checked {
-        let (Self { socket, audit, .. }, what) = (*self, &(asked.request, answer));
-        let (mut commands, mut states) = (self.commands_of(asked), audit.states(asked.window()));
+        let Self { socket, audit, .. } = *self;
+        let what = &(asked.request, answer);
+        let mut commands = self.commands_of(asked);
+        let mut states = audit.states(asked.window());
         let is_right = match (asked.request, answer) {
             (Request::Consume { .. }, Response::Ok) => commands.any(|it| it.attached().is_some()),
             (Request::Get { .. }, Response::Deliver { .. }) => true,
@@ -227,7 +229,8 @@ impl<'a> Connection<'a> {
 
     /// The codes with which the server may have closed a channel by a moment.
     pub(super) fn failure_codes(&self, channel: ChannelId, at: Moment) -> BTreeSet<u16> {
-        let (Self { socket, audit, .. }, mut codes) = (*self, self.publish_failures(channel, at));
+        let Self { socket, audit, .. } = *self;
+        let mut codes = self.publish_failures(channel, at);
         let is_open = |it: &&Asked<'_>| it.request.is_synchronous() && !it.has_succeeded() && it.sent.at <= at.at;
         let Some(asked) = socket.sent.iter().filter(is_open).rfind(|it| it.channel == channel) else { return codes };
         let needs = match asked.request {

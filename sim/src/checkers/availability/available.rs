@@ -81,9 +81,11 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
     // An AMQP connect tries only one server.
     let mut records: Vec<_> = audit.calls().filter(|record| record.protocol() != Protocol::Amqp).collect();
     records.sort_by_key(|record| record.end);
-    let (mut waits, mut unanswered) = (Vec::new(), BTreeMap::<_, Range<Duration>>::new());
+    let mut waits = Vec::new();
+    let mut unanswered = BTreeMap::<_, Range<Duration>>::new();
     let mut last_answered = BTreeMap::<_, &Record<'_>>::new();
-    let (mut last_answers, mut last_backups) = (BTreeMap::new(), BTreeMap::new());
+    let mut last_answers = BTreeMap::new();
+    let mut last_backups = BTreeMap::new();
     let refused = mqtt::silently_refused(audit);
     for record in records {
         let connection = Some(record.connection).filter(|id| *id != record.id);
@@ -187,7 +189,8 @@ mod tests {
     }
 
     fn passes_at(pace: Pace, required: &[(u64, u64)], attempts: &[(u64, u64)]) -> bool {
-        let (mut history, second) = (History::default(), Duration::from_secs);
+        let mut history = History::default();
+        let second = Duration::from_secs;
         required.iter().for_each(|(from, to)| history.health.require("client1", pace, second(*from)..second(*to)));
         for attempt @ (from, to) in attempts {
             let action = Action::Connect(Connect {

@@ -71,7 +71,8 @@ impl IdleChecker {
                     && entry.effects.iter().any(|effect| effect.starts_with("ConsumerDetached"));
                 let has_cause = is_tick || ends_half_open || entry.time_ms < self.excused_until_ms;
                 if is_idle && (!has_cause || self.entries > MAX_ENTRIES) {
-                    let (index, effects) = (entry.index, &entry.effects);
+                    let index = entry.index;
+                    let effects = &entry.effects;
                     return Err(format!("an idle cluster wrote entry {index}, with the effects {effects:?}"));
                 }
             }

@@ -103,7 +103,8 @@ mod tests {
     fn allows(faults: &[&str], second: u64) -> bool {
         let lines: Vec<String> = faults.iter().map(|fault| format!("at 10s for 2s {fault}")).collect();
         let plan: Plan = format!("election-timeout default\n{}", lines.join("\n")).parse().unwrap();
-        let (mut checker, at) = (StableLeaderChecker::default(), Duration::from_secs);
+        let mut checker = StableLeaderChecker::default();
+        let at = Duration::from_secs;
         assert_eq!(checker.check_election(&plan, "a", 1, at(1)), Ok(()));
         for interval in &plan.faults {
             checker.note_fault(&interval.fault, true, at(10));

@@ -506,8 +506,8 @@ impl<'b, 'a> Suspect<'b, 'a> {
         let floor = self.audit.state(self.logged.state - 1).destinations.get(&consumer).map_or(0, |it| it.floor().0);
         let is_true = holders.iter().any(|(holder, link)| {
             // A server counts all that it has written to a stream.
-            let (taken, is_exact) =
-                (self.taken(holder, link), holder.protocol() == Protocol::Library && epoch > Epoch(0));
+            let taken = self.taken(holder, link);
+            let is_exact = holder.protocol() == Protocol::Library && epoch > Epoch(0);
             taken <= delivered && (!is_exact || delivered <= taken.max(link.acked.0).max(floor))
         });
         self.require(is_true, Guarantee::Deduplicated, "a detach misstates what the application has received")?;

@@ -160,7 +160,9 @@ pub(super) fn has_invalid_arguments(audit: &Audit<'_>, record: &Record<'_>) -> b
             lease_ms.is_some_and(|lease_ms| check_lease(lease_ms).is_err()) || label.check().is_err()
         }
         _ => outgoing(record).iter().any(|(to, message)| {
-            let (producer, sequence, confirmed) = (Id(0), Sequence(1), Sequence(0));
+            let producer = Id(0);
+            let sequence = Sequence(1);
+            let confirmed = Sequence(0);
             let send =
                 Command::SendWithOptions { producer, sequence, confirmed, to: to.target(), options: message.options };
             message.payload.len() as u64 > audit.plan.mix.max_payload

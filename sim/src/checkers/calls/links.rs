@@ -47,7 +47,8 @@ pub(in crate::checkers) fn find(audit: &Audit<'_>) -> Vec<(CallId, LoggedLink)> 
             DeliveryId::Packet { .. } => None,
         }));
     }
-    let (mut links, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut links = Vec::new();
+    let mut seen = BTreeSet::new();
     for (logged, attached) in audit.log.commands.iter().filter_map(|logged| Some((logged, logged.attached()?))) {
         let key @ (id, epoch) = (attached.link.consumer, attached.link.epoch);
         if seen.insert(key) {
@@ -190,7 +191,10 @@ fn is_same_operation(record: &Record<'_>, asked: &Operation, applied: &Operation
         }
 
         (Operation::NackInbox { client, registration, epoch, offset, nack }, _) => {
-            let (client, registration, epoch, offset) = (client.clone(), *registration, *epoch, *offset);
+            let client = client.clone();
+            let registration = *registration;
+            let epoch = *epoch;
+            let offset = *offset;
             *applied == Operation::NackInbox { client, registration, epoch, offset, nack: cut(nack, SHORT_ERROR_BYTES) }
         }
         // HTTP does not keep the order of headers.

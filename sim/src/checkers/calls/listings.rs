@@ -111,7 +111,8 @@ pub(crate) fn retained(state: &StateMachine, namespace: NamespaceId, topic: &Nam
 
 /// The delayed messages that are not due yet.
 pub(crate) fn scheduled(state: &StateMachine, namespace: NamespaceId) -> Vec<(Scheduled, PendingRun)> {
-    let (mut all, mut page) = (Vec::new(), Some(None));
+    let mut all = Vec::new();
+    let mut page = Some(None);
     while let Some(after) = page.take()
         && let (Answer::Scheduled { items, next }, runs) =
             answer(state, namespace, &Query::Scheduled { to: None, after, limit: LIMIT })

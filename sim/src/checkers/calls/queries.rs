@@ -264,7 +264,8 @@ impl Read<'_, '_> {
     /// A long poll returns when it has something to report, and otherwise waits for as long as it was asked to.
     fn check_long_poll(&self, query: &Query, wait: Duration) -> Checked {
         let Self { audit, record, .. } = *self;
-        let (due, took) = (record.start.at + audit.round_trip, record.end.at - record.start.at);
+        let due = record.start.at + audit.round_trip;
+        let took = record.end.at - record.start.at;
         let has_waited = took + Duration::from_millis(audit.clock_error_ms) >= wait;
         let is_timely = match (query, self.messages.first()) {
             // A redrive may bring the job back before the answer is read. `owed` finds an answer that is late.

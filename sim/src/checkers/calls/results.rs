@@ -78,10 +78,12 @@ fn totals(audit: &Audit<'_>, record: &Record<'_>, last: &Outcome) -> Vec<Outcome
                     *messages += count
                 }
                 (Outcome::Redriven { moved, skipped, next: None }, Outcome::Redriven { moved: a, skipped: b, .. }) => {
-                    (*moved, *skipped) = (*moved + a, *skipped + b)
+                    *moved += a;
+                    *skipped += b;
                 }
                 (Outcome::Changed { changed, skipped }, Outcome::Changed { changed: a, skipped: b }) => {
-                    (*changed, *skipped) = (*changed + a, *skipped + b)
+                    *changed += a;
+                    *skipped += b;
                 }
                 _ => {}
             }
@@ -104,7 +106,8 @@ fn is_superseded(audit: &Audit<'_>, record: &Record<'_>) -> bool {
 /// Whether the ack or nack of `record` has had no effect up to the state with this number, although it could have.
 fn is_unapplied(audit: &Audit<'_>, record: &Record<'_>, number: usize) -> bool {
     let Action::Settle { consumer, delivery, settle } = record.action else { return false };
-    let (consumer, state) = (audit.call(*consumer), audit.state(number));
+    let consumer = audit.call(*consumer);
+    let state = audit.state(number);
     let offset = match *delivery {
         _ if matches!(settle, Settle::Extend(_) | Settle::Progress(_) | Settle::AckAndSend { .. }) => return false,
         _ if !consumer.deliveries().any(|(_, id, _)| id == *delivery) => return false,

@@ -43,7 +43,8 @@ impl LinearizabilityChecker {
             Event::Applied { index, .. } => {
                 self.applied.insert(host.to_owned(), index);
                 if index > self.newest.index {
-                    (self.newest.index, self.newest.host) = (index, host.to_owned());
+                    self.newest.index = index;
+                    self.newest.host = host.to_owned();
                 }
             }
             Event::ReadBarrierStarted { id } => {

@@ -102,7 +102,9 @@ mod tests {
 
     /// Checks `steps` after [`three_voters`]. `pause_ms` passes before each step.
     fn read(steps: &[Step], pause_ms: u64) -> Result<(), String> {
-        let (mut raft, mut checker, mut now) = (RaftChecker::default(), PromotionChecker::default(), 0);
+        let mut raft = RaftChecker::default();
+        let mut checker = PromotionChecker::default();
+        let mut now = 0;
         let start = three_voters().into_iter().map(|step| (step, 0));
         start.chain(steps.iter().map(|step| (*step, pause_ms))).try_for_each(|((host, op), pause_ms)| {
             now += pause_ms;

@@ -56,9 +56,12 @@ impl Disk {
     /// Checks the log and vote that a starting process found.
     fn opened(&mut self, log: &LogState) -> Result<(), String> {
         let LogState { last_index: last, last_term: term, purged, .. } = *log;
-        let (vote, leads) = ((log.vote.term, log.vote.candidate), log.vote.elected);
+        let vote = (log.vote.term, log.vote.candidate);
+        let leads = log.vote.elected;
         if std::mem::take(&mut self.rolled_back) {
-            (self.vote, self.durable, self.truncating) = ((0, 0, false), 0, None);
+            self.vote = (0, 0, false);
+            self.durable = 0;
+            self.truncating = None;
         }
         let host = &self.host;
         let durable = self.truncating.take().map_or(self.durable, |after| after.min(self.durable));
@@ -508,7 +511,8 @@ mod tests {
         assert_violation(&then(&[("c", Follows(2, 3))]), "leads in term 2 without entry 1");
         assert_eq!(after_bootstrap(&then(&[("b", Follows(2, 2))])), Ok(()));
         // An entry committed in term 3 may be missing on a leader of term 2 that learns of its election late.
-        let (append, vote) = (&committed[..4], [("a", Follows(3, 1))]);
+        let append = &committed[..4];
+        let vote = [("a", Follows(3, 1))];
         let later = [append, &vote, &committed[4..], &[("c", Follows(2, 3))]].concat();
         assert_eq!(after_bootstrap(&later), Ok(()));
         assert_eq!(after_bootstrap(&then(&[("c", Purged(1)), ("c", Follows(2, 3))])), Ok(()));

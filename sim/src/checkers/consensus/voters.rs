@@ -64,7 +64,9 @@ mod tests {
     fn cluster(voters: &str, learners: &str) -> (Plan, ServerSet) {
         let plan: Plan = "servers a b c d\nvoters 3\nzones a b | c | d\nvoter-timeout-ms 1000".parse().unwrap();
         let zones = plan.servers.iter().filter_map(|it| Some((it.clone(), plan.zone_of(it)?))).collect();
-        let (voters, learners, listed) = (names(voters), names(learners), names("abcd"));
+        let voters = names(voters);
+        let learners = names(learners);
+        let listed = names("abcd");
         (plan, ServerSet { voters, learners, listed, max_voters: 3, zones, ..ServerSet::default() })
     }
 

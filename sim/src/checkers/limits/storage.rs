@@ -90,7 +90,8 @@ mod tests {
         let others = vec![("excess_unflushed_bytes", 1)];
         let excess = observed(Event::Resources(Resources { others, ..Resources::default() }));
         let passes = |between: Event, has_healthy_disk| {
-            let (mut checker, between) = (MemoryChecker::default(), observed(between));
+            let mut checker = MemoryChecker::default();
+            let between = observed(between);
             let mut events = (0..EXCESS_REPORTS_MAX).map(|_| &excess).chain([&between, &excess]);
             events.all(|event| checker.read(event, has_healthy_disk).is_ok())
         };

@@ -32,7 +32,8 @@ impl Waiter<'_> {
 
     /// Whether its delay, a missing permission or the work budget may keep it from its queue in the state with this number.
     fn may_be_held_back(&self, audit: &Audit<'_>, queue: &Name, state: usize) -> bool {
-        let (Sent { logged, options, .. }, need) = (&self.sent, Need::On(Action::Send, Kind::Queue, queue.to_string()));
+        let Sent { logged, options, .. } = &self.sent;
+        let need = Need::On(Action::Send, Kind::Queue, queue.to_string());
         state < logged.state
             || options.delay_ms > 0
             || options.deliver_at.is_some()
@@ -145,7 +146,8 @@ impl Graph<'_> {
 
     /// Whether a job has ever failed, or has waited for the retry of one that has.
     fn has_failed(&self, job: &Job) -> bool {
-        let (mut pending, mut seen) = (vec![job], BTreeSet::new());
+        let mut pending = vec![job];
+        let mut seen = BTreeSet::new();
         while let Some(job) = pending.pop() {
             let waiter = self.waiters.get(job).filter(|it| it.wait.on_failure == OnFailure::Wait);
             if seen.insert(job) {

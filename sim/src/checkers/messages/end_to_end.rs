@@ -48,7 +48,8 @@ pub(in crate::checkers) fn check_order(audit: &Audit<'_>) -> Checked {
     }
     // A redrive can bring a second copy of a publish into a queue.
     for consumer in audit.judged().filter(|it| it.source().is_some_and(|source| !is_fed_by_queue(audit, source))) {
-        let (mut labels, mut latest) = (BTreeSet::new(), BTreeMap::new());
+        let mut labels = BTreeSet::new();
+        let mut latest = BTreeMap::new();
         for (at, received) in consumer.received().take_while(|(_, it)| !matches!(it, Received::Moved(_))) {
             let Received::Message(_, seen) = received else { continue };
             let sent = Label::of(&seen.payload)

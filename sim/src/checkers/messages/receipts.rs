@@ -40,7 +40,8 @@ pub(in crate::checkers) fn owed<'b, 'a>(audit: &'b Audit<'a>) -> Vec<Owed<'b, 'a
         Observation::Receipt(label, _) => Some((label, entry.at)),
         _ => None,
     }));
-    let (issued, mut owed) = (issued(audit), Vec::new());
+    let issued = issued(audit);
+    let mut owed = Vec::new();
     for record in audit.judged().filter(|it| matches!(it.action, Action::Send { from: Sender::Producer(_), .. })) {
         let Some(Ok(Reply::Sent(outcomes))) = record.outcome else { continue };
         let accepted = outgoing(record).into_iter().zip(outcomes).filter(|(_, outcome)| outcome.is_ok());

@@ -59,7 +59,9 @@ impl<'a> Sent<'a> {
     pub fn all_of(logged: &'a Logged<'a>) -> Vec<Self> {
         let results = logged.step.events.iter().filter(|event| matches!(event, Event::Sent { .. }));
         let sends = results.zip(logged.command.single_sends(&logged.content)).filter_map(|(event, send)| {
-            let (to, options, content) = (send.to, send.options, logged.content.slice_ref(send.content));
+            let to = send.to;
+            let options = send.options;
+            let content = logged.content.slice_ref(send.content);
             let &Event::Sent { producer, result: Ok(outcome), duplicate: is_duplicate, message, repeats_key, .. } =
                 event
             else {
@@ -184,7 +186,8 @@ pub(in crate::checkers) fn check(audit: &Audit<'_>) -> Vec<Violation> {
     for asked in audit.judged().flat_map(Asked::all_of) {
         by_label.entry(asked.label()).or_default().0.push(asked);
     }
-    let (mut results, mut latest) = (Vec::new(), BTreeMap::new());
+    let mut results = Vec::new();
+    let mut latest = BTreeMap::new();
     for sent in audit.log.commands.iter().filter(|logged| !logged.is_forged).flat_map(Sent::all_of) {
         let (calls, earlier) = by_label.entry(Label::of_content(&sent.content)).or_default();
         results.push(check_cause(audit, &sent, calls, earlier).and_then(|()| check_order(&sent, calls, &mut latest)));
@@ -203,8 +206,8 @@ fn check_cause(audit: &Audit<'_>, sent: &Sent<'_>, calls: &[Asked<'_, '_>], earl
     }
     let mut causes = Vec::from_iter(calls.iter().filter(|asked| asked.is(audit, sent)));
     ensure(!causes.is_empty(), || {
-        let (headers, sender) =
-            (decode_content(&sent.content).unwrap_or_default().0, audit.log.senders.get(&sent.producer));
+        let headers = decode_content(&sent.content).unwrap_or_default().0;
+        let sender = audit.log.senders.get(&sent.producer);
         let asked = calls
             .first()
             .map_or("no send".to_owned(), |asked| format!("{:?}: {}", asked.record.protocol(), asked.record.action));
@@ -244,7 +247,8 @@ fn check_order(sent: &Sent<'_>, calls: &[Asked<'_, '_>], latest: &mut BTreeMap<C
 
 /// A request expires when its requester stops waiting.
 fn check_deadline(audit: &Audit<'_>, asked: &Asked<'_, '_>, sent: &Sent<'_>) -> Checked {
-    let (record, now) = (asked.record, audit.state(sent.logged.state).now.elapsed.0);
+    let record = asked.record;
+    let now = audit.state(sent.logged.state).now.elapsed.0;
     let Action::Request { timeout_ms, .. } = *record.action else { return Ok(()) };
     let slack = audit.clock_error_ms.saturating_add(audit.round_trip.as_millis() as u64);
     let since_call = sent.logged.at.saturating_sub(record.start.at).as_millis() as u64;
@@ -329,7 +333,8 @@ fn header(content: &Bytes, name: &str) -> Option<String> {
 
 /// A requester gets a reply to its own request, and gives up only after its timeout and if there is none.
 fn check_reply(audit: &Audit<'_>, asked: &Asked<'_, '_>, request: &Sent<'_>, reply: Option<&Delivery>) -> Checked {
-    let (record, inbox) = (asked.record, header(&request.content, REPLY_TO));
+    let record = asked.record;
+    let inbox = header(&request.content, REPLY_TO);
     let Action::Request { timeout_ms, .. } = *record.action else { return Ok(()) };
     let mut replies =
         audit.log.events_between(record.start.applied, record.end.known).iter().filter_map(|(state, event)| {

@@ -50,7 +50,8 @@ impl Pair<'_> {
     /// A server accepts no CONNECT while the MQTT connections of its user use up the quota, unless another user has
     /// twice as many, which is possible after the quota was lowered.
     pub(super) fn check_connection_quota(&self, all: &[Self]) -> Checked {
-        let (socket, attach) = (self.socket, &self.stay.attach);
+        let socket = self.socket;
+        let attach = &self.stay.attach;
         let neighbours =
             all.iter().filter(|it| it.stay.attach.origin == attach.origin && it.stay.attach.actor == attach.actor);
         let open = neighbours
@@ -78,7 +79,8 @@ impl Pair<'_> {
 
     /// Whether the connection's login has ended in `state`, or has lost a permission. Expiry is left aside.
     pub(super) fn is_revoked(&self, state: &Model) -> bool {
-        let (attach, ledger) = (&self.stay.attach, &self.socket.audit.history.ledger);
+        let attach = &self.stay.attach;
+        let ledger = &self.socket.audit.history.ledger;
         log_in(self.socket.connect, state, Timestamp(0)).as_ref() != Ok(attach.actor)
             || state.has_lost_permission(&ledger[attach.position].state, attach.actor, Some(self.stay.client))
     }

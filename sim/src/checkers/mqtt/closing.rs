@@ -21,7 +21,8 @@ use crate::history::{Hangup, brief};
 impl Pair<'_> {
     /// The reasons for which the server must close the connection after `applied` log entries, each with its time.
     fn reasons(&self, applied: usize) -> Vec<(Code, Duration)> {
-        let (stay, ledger) = (self.stay, &self.socket.audit.history.ledger);
+        let stay = self.stay;
+        let ledger = &self.socket.audit.history.ledger;
         let mut reasons = Vec::new();
         reasons
             .extend(self.fatal_publish().filter(|it| it.0.position < applied).map(|(logged, code)| (code, logged.at)));
@@ -91,7 +92,8 @@ impl Pair<'_> {
 
     /// When the client has been silent for one and a half times its Keep Alive. Until it ends, it pings in time.
     fn silent_at(&self) -> Option<Duration> {
-        let (socket, seconds) = (self.socket, u64::from(self.socket.options.keep_alive_s));
+        let socket = self.socket;
+        let seconds = u64::from(self.socket.options.keep_alive_s);
         let last = socket.sent.last().map_or(self.stay.attach.at, |(moment, _)| moment.at.max(self.stay.attach.at));
         (seconds > 0).then(|| last + Duration::from_millis(1500 * seconds))
     }
@@ -126,7 +128,8 @@ impl Pair<'_> {
         self.check_hangup()?;
         self.stay.end.iter().filter(|end| self.is_own(end)).try_for_each(|end| self.check_end(end))?;
         self.stay.end.iter().try_for_each(|end| self.check_blame(end))?;
-        let (socket, closed) = (self.socket, self.socket.closed);
+        let socket = self.socket;
+        let closed = self.socket.closed;
         // The client may have unsubscribed from a queue while that was deleted.
         let reasons = self.reasons(closed.applied).into_iter().filter(|(code, _)| *code != Code::AdministrativeAction);
         for (code, since) in reasons.chain(self.silent_at().map(|at| (Code::KeepAliveTimeout, at))) {
@@ -142,7 +145,8 @@ impl Pair<'_> {
     }
 
     fn check_hangup(&self) -> Checked {
-        let (socket, closed) = (self.socket, self.socket.closed);
+        let socket = self.socket;
+        let closed = self.socket.closed;
         let fail = |guarantee, rule| Err(self.violation(guarantee, closed.at, rule, ""));
         if let Some((moment, packet)) = disconnect(&socket.received) {
             let codes = self.codes(moment.applied, moment.at);

@@ -105,7 +105,9 @@ fn subscriptions_at(session: &ModelSession, offset: Offset) -> BTreeMap<Source, 
 impl<'a> Pair<'a> {
     /// All messages that the connection has held.
     pub(super) fn held(&self) -> Checked<BTreeMap<Key, Held<'a>>> {
-        let (stay, inbox, mut held) = (self.stay, self.stay.session.registration, BTreeMap::<Key, Held<'a>>::new());
+        let stay = self.stay;
+        let inbox = self.stay.session.registration;
+        let mut held = BTreeMap::<Key, Held<'a>>::new();
         let ledger = &self.socket.audit.history.ledger;
         let mut renewed = BTreeSet::new();
         let end = stay.end.map_or(ledger.len(), |end| end.position);
@@ -125,7 +127,10 @@ impl<'a> Pair<'a> {
             let mut has_arrivals = position == stay.attach.position;
             for event in entry.steps.iter().flat_map(|step| &step.events) {
                 let mut remove = |key, has_lapsed| {
-                    held.entry(key).and_modify(|it| (it.until, it.has_lapsed) = (Some(position), has_lapsed));
+                    held.entry(key).and_modify(|it| {
+                        it.until = Some(position);
+                        it.has_lapsed = has_lapsed;
+                    });
                 };
                 match event {
                     Event::Stored { place, .. } => has_arrivals |= place.id == inbox,
@@ -143,7 +148,8 @@ impl<'a> Pair<'a> {
                 }
             }
             if has_arrivals && position < end {
-                let (destination, session) = (&entry.state.destinations[&inbox], &entry.state.sessions[&inbox]);
+                let destination = &entry.state.destinations[&inbox];
+                let session = &entry.state.sessions[&inbox];
                 for (offset, stored) in destination.messages.iter() {
                     held.entry((inbox, offset.0)).or_insert_with(|| {
                         let copies = session.copies.iter().find(|it| (it.first..=it.last).contains(offset));
@@ -172,7 +178,8 @@ impl<'a> Pair<'a> {
     }
 
     fn dispositions(&self, logged: &'a Logged<'a>) -> Vec<(Key, Disposition<'a>)> {
-        let (inbox, mut dispositions) = (self.stay.session.registration, Vec::new());
+        let inbox = self.stay.session.registration;
+        let mut dispositions = Vec::new();
         match &logged.command {
             Command::Ack { .. } => dispositions.extend(logged.step.events.iter().filter_map(|event| match event {
                 Event::Removed { offset, cause: Removal::Acked, .. } => Some(((inbox, offset.0), Disposition::Acked)),
@@ -224,7 +231,8 @@ impl<'a> Pair<'a> {
     /// The options of each copy of a message, or what to do with it instead.
     fn options(&self, held: &Held<'_>, version: &Version) -> Result<Vec<Options>, Duty> {
         let subscriptions = held.subscriptions.as_ref().unwrap_or(&version.subscriptions);
-        let (message, topic) = (&held.stored.message, held.stored.message.topic.as_ref());
+        let message = &held.stored.message;
+        let topic = held.stored.message.topic.as_ref();
         let plain = |qos| Ok(vec![Options { qos, ..Options::default() }]);
         let matching: Vec<_> = match (held.source, topic) {
             (Some(source), _) if is_hidden(topic, source) => return Err(Duty::Discard),
@@ -242,7 +250,8 @@ impl<'a> Pair<'a> {
         for it in visible.map(|(_, it)| Options::of(it)).filter(|it| !(is_own && it.no_local)) {
             // An MQTT 3 client may resume a session whose subscriptions have identifiers.
             let merged = by_id.entry(if self.socket.is_v5() { it.id } else { 0 }).or_insert(it);
-            (merged.qos, merged.keeps_retain) = (merged.qos.max(it.qos), merged.keeps_retain || it.keeps_retain);
+            merged.qos = merged.qos.max(it.qos);
+            merged.keeps_retain = merged.keeps_retain || it.keeps_retain;
         }
         // Only as many copies as the Receive Maximum allows are at QoS 2.
         let window = self.socket.options.receive_maximum.unwrap_or(u16::MAX).into();
@@ -284,7 +293,8 @@ impl<'a> Pair<'a> {
 
     /// The least and the most milliseconds that a message with a TTL had left if the server handled it shortly before `at`.
     pub(super) fn ttl_range(&self, held: &Held<'_>, at: Duration) -> Option<(i64, i64)> {
-        let (entry, slack) = (&self.socket.audit.history.ledger[held.since], self.socket.round_trip.as_millis() as i64);
+        let entry = &self.socket.audit.history.ledger[held.since];
+        let slack = self.socket.round_trip.as_millis() as i64;
         let initial = held.stored.expires()?.remaining_ms(entry.state.now);
         let left = initial.saturating_sub(at.saturating_sub(entry.at).as_millis() as i64);
         let range = (left.saturating_sub(slack), left.saturating_add(slack).min(initial));

@@ -72,8 +72,10 @@ impl Reading {
 
 impl<'a> Pair<'a> {
     pub(super) fn check_deliveries(&mut self, versions: &[Version]) -> Checked {
-        let (holdings, full) = (Holdings { held: self.held()?, versions }, self.check_window()?);
-        let (mut arrivals, mut readings) = (Vec::new(), vec![Reading::default()]);
+        let holdings = Holdings { held: self.held()?, versions };
+        let full = self.check_window()?;
+        let mut arrivals = Vec::new();
+        let mut readings = vec![Reading::default()];
         for &(moment, packet) in &self.socket.received {
             if let Packet::Publish(publish) = packet
                 && self.relay_of(publish).is_none()
@@ -111,7 +113,8 @@ impl<'a> Pair<'a> {
     ) -> Checked<Vec<Reading>> {
         let (moment, publish) = arrival;
         let is_acked = ack_of(&self.socket.sent, arrival).is_some();
-        let (mut extended, mut failures) = (Vec::new(), Vec::new());
+        let mut extended = Vec::new();
+        let mut failures = Vec::new();
         let has_payload = |held: &Held<'_>| held.stored.message.content.ends_with(&publish.payload);
         for (&key, held) in holdings.held.iter().filter(|(_, held)| held.since < moment.applied && has_payload(held)) {
             let is_of_inbox = key.0 == self.stay.session.registration;
@@ -210,7 +213,8 @@ impl<'a> Pair<'a> {
     fn check_renewal(&self, held: &Held<'_>, arrived: Duration) -> Checked {
         let Some(until) = held.until.filter(|_| held.has_lapsed && held.disposition.is_none()) else { return Ok(()) };
         let ledger = &self.socket.audit.history.ledger;
-        let (leased, lapsed) = (ledger[held.since].at, ledger[until].at);
+        let leased = ledger[held.since].at;
+        let lapsed = ledger[until].at;
         let is_excused = lapsed <= arrived + (lapsed - leased) / 3 + self.socket.round_trip
             || lapsed >= self.socket.closed.at
             || self.is_throttled
@@ -232,7 +236,8 @@ impl<'a> Pair<'a> {
         let first = if has_several { 0 } else { first };
         let mut actual = Publish { qos_pid: qos_pid(publish.qos_pid.qos() as u8, Pid::default()), ..publish.clone() };
         actual.properties.message_expiry_interval = publish.properties.message_expiry_interval.map(|_| 0);
-        let (duties, actual) = (self.duties(held, &versions[first..], moment.applied), Duty::Send(Box::new(actual)));
+        let duties = self.duties(held, &versions[first..], moment.applied);
+        let actual = Duty::Send(Box::new(actual));
         if duties.contains(&actual) {
             return Ok(());
         }
@@ -360,7 +365,8 @@ impl<'a> Pair<'a> {
         arrivals: &[Arrival<'_>],
         full: &[Range<Duration>],
     ) -> Checked {
-        let (socket, ledger) = (self.socket, &self.socket.audit.history.ledger);
+        let socket = self.socket;
+        let ledger = &self.socket.audit.history.ledger;
         let mut arrived = BTreeMap::<Key, Vec<Arrival<'_>>>::new();
         reading.keys.iter().zip(arrivals).for_each(|(key, arrival)| arrived.entry(*key).or_default().push(*arrival));
         let inbox = self.stay.session.registration;
@@ -371,8 +377,8 @@ impl<'a> Pair<'a> {
             let is_last = *key == (inbox, reading.last(inbox));
             let may_lack_copies = is_last && sets.iter().any(|all| all.len() > copies.len());
             let lacks_copies = is_last && !self.is_complete(holdings, held, reading, socket.closed.applied);
-            let (arrival, gone) =
-                (copies.last().filter(|_| !lacks_copies), held.until.map(|position| ledger[position].at));
+            let arrival = copies.last().filter(|_| !lacks_copies);
+            let gone = held.until.map(|position| ledger[position].at);
             let done = arrival.map(|it| it.0.at).or(gone).map_or(socket.closed.at, |at| at.min(socket.closed.at));
             let room = full.iter().rfind(|period| period.start < done).map(|period| period.end);
             let previous = arrivals.iter().map(|it| it.0.at).rfind(|at| *at < done);
@@ -401,12 +407,13 @@ impl<'a> Pair<'a> {
     fn check_window(&self) -> Checked<Vec<Range<Duration>>> {
         let socket = self.socket;
         let window = socket.options.receive_maximum.unwrap_or(u16::MAX).into();
-        let (sent, received) =
-            (socket.sent.iter().map(|it| (it.0, true, it.1)), socket.received.iter().map(|it| (it.0, false, it.1)));
+        let sent = socket.sent.iter().map(|it| (it.0, true, it.1));
+        let received = socket.received.iter().map(|it| (it.0, false, it.1));
         let mut packets: Vec<_> = sent.chain(received).collect();
         packets.sort_by_key(|(moment, ..)| *moment);
         let mut in_use: BTreeSet<u16> = self.stay.session.releasing.iter().copied().collect();
-        let (mut full, mut previous) = (Vec::new(), socket.opened.at);
+        let mut full = Vec::new();
+        let mut previous = socket.opened.at;
         for (moment, is_sent, packet) in packets {
             full.extend((in_use.len() >= CLAIMS_MAX.min(window)).then_some(previous..moment.at));
             previous = moment.at;
@@ -438,8 +445,10 @@ impl<'a> Pair<'a> {
 
     /// A PUBREL is due exactly from the log's record of a PUBREC, on every connection, until that of the PUBCOMP.
     fn check_pubrels(&mut self) -> Checked {
-        let (socket, stay) = (self.socket, self.stay);
-        let (mut due, mut completions) = (BTreeMap::new(), BTreeMap::new());
+        let socket = self.socket;
+        let stay = self.stay;
+        let mut due = BTreeMap::new();
+        let mut completions = BTreeMap::new();
         due.extend(stay.session.releasing.iter().map(|id| (*id, &stay.attach)));
         for (logged, change) in stay.changes().filter(|(logged, _)| logged.error().is_none()) {
             if let SessionChange::Progress { delivered, completed, .. } = change {

@@ -66,7 +66,8 @@ impl Socket<'_> {
         let may_persist = state.permits(actor, Action::Manage, Kind::Client, client)
             || (is_private_name(client) && state.keeps_sessions(actor));
         let is_temporary = is_assigned_name(client) && !may_persist;
-        let (is_clean, will) = (self.options.is_clean, self.options.will.as_ref());
+        let is_clean = self.options.is_clean;
+        let will = self.options.will.as_ref();
         let expiry_ms = expiry_ms(if is_temporary { 0 } else { self.options.expiry_s });
         let content = will.map(|(_, message)| encode_content(&message.headers, &message.payload)).unwrap_or_default();
         (ConsumerSource::Session { is_clean, expiry_ms, will: will.map(|(will, _)| Box::new(will.clone())) }, content)
@@ -88,12 +89,14 @@ impl Socket<'_> {
 
     /// The reason codes with which the server may have refused the CONNECT.
     fn rejections(&self) -> Vec<Code> {
-        let (opened, closed) = (self.opened, self.closed);
+        let opened = self.opened;
+        let closed = self.closed;
         let decided = self.decisions(closed.at).filter_map(|(it, state)| match &it.decision.ruling {
             Ruling::Login { refusal: Some(error), .. } | Ruling::Revoked { reason: error, .. } => code_of(error),
             Ruling::Denied if state.applied >= self.audit.state(opened.applied).applied => {
                 // A takeover names the session that an earlier attempt has found, which may have ended since.
-                let (actor, last) = (it.decision.actor(), self.audit.position_of(it.decision.index));
+                let actor = it.decision.actor();
+                let last = self.audit.position_of(it.decision.index);
                 let mut found = self.audit.states(opened.applied..=last);
                 code_of(&found.find_map(|found| {
                     state.authorize_in(&actor, it.decision.session.as_deref(), &self.needs(found, &actor)).err()
@@ -118,7 +121,8 @@ impl Socket<'_> {
 
     /// Checks that the server's packets are well formed, and that a CONNECT that has failed had a reason to.
     pub(super) fn check_handshake(&self) -> Checked {
-        let (at, applied) = (self.closed.at, self.closed.applied);
+        let at = self.closed.at;
+        let applied = self.closed.applied;
         match (self.hangup, self.connack()) {
             (Some(Hangup::Malformed(reason)), _) => Err(self.violation(Honest, at, "a server violates MQTT", reason)),
             (_, Some((_, connack))) if !self.is_accepted() && !self.rejections().contains(&connack.reason_code) => {
@@ -142,7 +146,8 @@ impl Socket<'_> {
 
 impl Pair<'_> {
     pub(super) fn check_connect(&self) -> Checked {
-        let (socket, logged) = (self.socket, &self.stay.attach);
+        let socket = self.socket;
+        let logged = &self.stay.attach;
         let Command::Attach(attach) = &logged.command else { unreachable!("a stay starts with an attach") };
         let fail = |guarantee, rule| self.violation(guarantee, logged.at, rule, brief(logged.actor));
         let decisions = socket.decisions(logged.at).filter(|(it, _)| it.decision.actor() == *logged.actor);
@@ -178,7 +183,9 @@ impl Pair<'_> {
     }
 
     fn check_connack(&self) -> Checked {
-        let (socket, stay, options) = (self.socket, self.stay, self.socket.options);
+        let socket = self.socket;
+        let stay = self.stay;
+        let options = self.socket.options;
         let Some((moment, connack)) = socket.connack() else { return Ok(()) };
         let mut expected = connack.clone();
         expected.session_present = stay.session.is_resumed && socket.version != mqtt_proto::Protocol::V310;
@@ -189,7 +196,8 @@ impl Pair<'_> {
             properties.session_expiry_interval = (stay.expiry_ms != expiry_ms(options.expiry_s)).then_some(0);
             // The client asks for it unless it limits the size of packets.
             properties.response_info = inbox.filter(|_| options.max_packet_bytes.is_none()).map(|it| (*it).into());
-            (properties.topic_alias_max, properties.server_keep_alive) = (Some(64), None);
+            properties.topic_alias_max = Some(64);
+            properties.server_keep_alive = None;
         }
         if expected == *connack {
             return Ok(());

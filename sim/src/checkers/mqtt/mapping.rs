@@ -119,7 +119,8 @@ pub(crate) fn headers_of(publish: &Publish) -> Headers {
 pub(crate) fn publish_of(topic: TopicName, headers: &Headers, payload: Bytes) -> Publish {
     let mut publish = Publish::new(qos_pid(2, Pid::default()), topic, payload);
     for (name, value) in headers.iter().filter(|(name, value)| is_text(name) && is_text(value)) {
-        let (properties, value) = (&mut publish.properties, value.as_str());
+        let properties = &mut publish.properties;
+        let value = value.as_str();
         match (name.as_str(), &*name.to_ascii_lowercase()) {
             ("mqtt-qos", _) => publish.qos_pid = qos_pid(value.parse().unwrap_or(2).min(2), Pid::default()),
             ("mqtt-retain", _) => publish.retain = value == "true",

@@ -57,7 +57,8 @@ fn judge(audit: &Audit<'_>) -> Checked<Vec<Wait>> {
     }
     let stays = Stay::all(&audit.history.ledger);
     sockets.iter().try_for_each(Socket::check_handshake)?;
-    let (mut waits, mut packet_ids) = (Vec::new(), BTreeMap::new());
+    let mut waits = Vec::new();
+    let mut packet_ids = BTreeMap::new();
     let relays = Relay::all(audit, &stays);
     let pairs = pair_up(&sockets, &stays, &relays)?;
     pairs.iter().try_for_each(|pair| pair.check_connection_quota(&pairs))?;
@@ -78,7 +79,8 @@ fn judge(audit: &Audit<'_>) -> Checked<Vec<Wait>> {
 ///
 /// Nothing in the log names a socket, and equal CONNECTs may race. So this is a bipartite matching.
 fn pair_up<'a>(sockets: &'a [Socket<'a>], stays: &'a [Stay<'a>], relays: &'a [Relay<'a>]) -> Checked<Vec<Pair<'a>>> {
-    let (mut edges, mut failures) = (vec![Vec::new(); sockets.len()], Vec::new());
+    let mut edges = vec![Vec::new(); sockets.len()];
+    let mut failures = Vec::new();
     for (index, socket) in sockets.iter().enumerate() {
         for (other, stay) in stays.iter().enumerate().rev().filter(|(_, stay)| socket.may_have_sent(&stay.attach)) {
             match Pair::check(socket, stay, relays) {
@@ -94,14 +96,16 @@ fn pair_up<'a>(sockets: &'a [Socket<'a>], stays: &'a [Stay<'a>], relays: &'a [Re
     let (accepted, others): (Vec<_>, Vec<_>) = (0..sockets.len()).partition(|index| sockets[*index].is_accepted());
     for index in accepted.into_iter().chain(others) {
         if !assign(index, &edges, &mut owners, &mut Vec::new()) && sockets[index].is_accepted() {
-            let (socket, failure) = (&sockets[index], failures.into_iter().find(|it| it.0 == index));
+            let socket = &sockets[index];
+            let failure = failures.into_iter().find(|it| it.0 == index);
             let missing =
                 socket.violation(Guarantee::Durable, socket.opened.at, "an accepted CONNECT is not in the log", "");
             return Err(failure.map_or(missing, |(.., violation)| violation));
         }
     }
     if let Some(index) = owners.iter().position(Option::is_none) {
-        let (stay, failure) = (&stays[index], failures.into_iter().find(|it| it.1 == index));
+        let stay = &stays[index];
+        let failure = failures.into_iter().find(|it| it.1 == index);
         let text = format!("an MQTT session was opened without a CONNECT: {}", stay.client);
         let uncaused = Violation::new(Guarantee::Honest, text).at(stay.attach.at);
         return Err(failure
@@ -188,8 +192,8 @@ impl<'a> Pair<'a> {
         let last_sent =
             self.socket.sent.last().map(|(moment, _)| moment.at).max(self.socket.connack().map(|it| it.0.at));
         let silent_at = last_sent.filter(|_| until <= self.socket.closed.at).map(|at| at + Wire::PING_INTERVAL_MAX);
-        let (client, until) =
-            (self.socket.process.client.clone(), silent_at.map_or(until, |at| at.clamp(since, until)));
+        let client = self.socket.process.client.clone();
+        let until = silent_at.map_or(until, |at| at.clamp(since, until));
         self.waits.push(Wait { client, what: what.to_owned(), during: since..until, subjects: violation.subjects });
         Ok(())
     }

@@ -52,7 +52,8 @@ impl<'a> Pair<'a> {
 
     /// The client's publishes, without those at QoS 2 whose packet id an earlier connection has stored.
     pub(super) fn distinct_publishes(&self) -> Vec<(Moment, &'a Publish)> {
-        let (mut stored, mut publishes) = (self.stay.session.received.clone(), Vec::new());
+        let mut stored = self.stay.session.received.clone();
+        let mut publishes = Vec::new();
         for &(moment, packet) in &self.socket.sent {
             match packet {
                 Packet::Publish(Publish { qos_pid: QosPid::Level2(id), .. }) if stored.contains(&id.value()) => {}
@@ -103,7 +104,8 @@ impl<'a> Pair<'a> {
     }
 
     pub(super) fn check_publishes(&mut self) -> Checked {
-        let (publishes, outcomes) = (self.new_publishes(), self.outcomes());
+        let publishes = self.new_publishes();
+        let outcomes = self.outcomes();
         for logged in &self.stay.commands {
             for (sequence, sent) in sends(logged) {
                 let Some(publish) = publishes.get(sequence as usize - 1).filter(|it| it.0.applied <= logged.position)
@@ -124,7 +126,8 @@ impl<'a> Pair<'a> {
             }
         }
         self.check_own_relays(|sequence| outcomes.get(&sequence).map(|(logged, _)| logged.at))?;
-        let (mut previous, mut is_closing) = (self.socket.opened.at, false);
+        let mut previous = self.socket.opened.at;
+        let mut is_closing = false;
         for (sequence, &(moment, publish)) in (1..).zip(&publishes) {
             let outcome = outcomes.get(&sequence).map(|(logged, outcome)| (logged, self.answer(publish, *outcome)));
             // After a rejection without an ack, the ack of a later publish would stand for both.
@@ -133,8 +136,8 @@ impl<'a> Pair<'a> {
                 let expected =
                     outcome.as_ref().filter(|it| it.0.position < acked.applied && !is_closing).map(|it| &it.1);
                 if expected != Some(&Answer::Ack(code)) {
-                    let (guarantee, details) =
-                        (if code == 0 { Durable } else { Honest }, Wire::describe(&publish.clone().into()));
+                    let guarantee = if code == 0 { Durable } else { Honest };
+                    let details = Wire::describe(&publish.clone().into());
                     let violation =
                         self.violation(guarantee, acked.at, "the ack of a PUBLISH is not its outcome", details);
                     return Err(violation.answers(format!("{expected:x?}"), format!("{code:#x}")));
@@ -154,7 +157,8 @@ impl<'a> Pair<'a> {
     /// Whether another connection has asked for the session before the entry at `end`, and before the outcome of a send that the
     /// log has put off. Only then may a DISCONNECT go ahead of unacked publishes.
     fn has_yielded(&self, end: usize) -> bool {
-        let (stay, outcomes) = (self.stay, self.outcomes());
+        let stay = self.stay;
+        let outcomes = self.outcomes();
         let takeover = Logged::since(&self.socket.audit.history.ledger[..end], stay.attach.position).find(|logged| {
             matches!(&logged.command, Command::Attach(attach) if attach.name == stay.client)
                 && logged.actor.namespace == stay.attach.actor.namespace

@@ -48,10 +48,12 @@ pub(super) struct Relay<'a> {
 impl<'a> Relay<'a> {
     /// The relayed messages of a run, oldest first.
     pub fn all(audit: &Audit<'a>, stays: &[Stay<'_>]) -> Vec<Self> {
-        let (mut relays, mut counts) = (Vec::new(), BTreeMap::<ProducerId, usize>::new());
+        let mut relays = Vec::new();
+        let mut counts = BTreeMap::<ProducerId, usize>::new();
         for decided in &audit.history.decisions {
             let Ruling::Relayed(run) = &decided.decision.ruling else { continue };
-            let (at, applied) = (decided.at, audit.position_of(decided.decision.index));
+            let at = decided.at;
+            let applied = audit.position_of(decided.decision.index);
             let state = audit.state(applied);
             let sessions = state.relay_audience(decided.decision.namespace, &run.topic).unwrap_or_default();
             let end = stays.iter().find(|stay| stay.session.producer == run.producer).and_then(|stay| stay.end);
@@ -102,12 +104,14 @@ impl<'a> Pair<'a> {
 
     /// Checks the publisher's side. `logged_at` returns when a sequence got its outcome.
     pub(super) fn check_own_relays(&mut self, logged_at: impl Fn(u64) -> Option<Duration>) -> Checked {
-        let (publishes, mut previous) = (self.distinct_publishes(), Duration::ZERO);
+        let publishes = self.distinct_publishes();
+        let mut previous = Duration::ZERO;
         for relay in self.own_relays() {
             let Some(&(moment, publish)) = publishes.get(relay.number).filter(|it| it.0.at <= relay.at) else {
                 return Err(self.violation(Deduplicated, relay.at, "a message was relayed without a new PUBLISH", ""));
             };
-            let (to, sent) = (Address::Topic(relay.run.topic.clone()), (moment, publish));
+            let to = Address::Topic(relay.run.topic.clone());
+            let sent = (moment, publish);
             let is_same = address_of(&publish.topic_name).as_ref() == Some(&to)
                 && encode_content(&headers_of(publish), &publish.payload) == *relay.content
                 && options_of(publish).ttl_ms == relay.ttl_ms;
@@ -126,7 +130,8 @@ impl<'a> Pair<'a> {
 
     /// The subscription identifiers of the copies that `version` asks for.
     fn identifiers(&self, relay: &Relay<'_>, version: &Version) -> BTreeSet<u32> {
-        let (topic, is_own) = (&relay.run.topic, relay.run.producer == self.stay.session.producer);
+        let topic = &relay.run.topic;
+        let is_own = relay.run.producer == self.stay.session.producer;
         let matching = version
             .subscriptions
             .iter()
@@ -147,8 +152,10 @@ impl<'a> Pair<'a> {
     }
 
     fn check_relayed_packet(&self, relay: &Relay<'_>, versions: &[Version], arrival: Arrival<'_>) -> Checked {
-        let ((moment, publish), id) = (arrival, identifier(arrival.1));
-        let (mut expected, left) = (self.relayed_packet(relay, id), publish.properties.message_expiry_interval);
+        let (moment, publish) = arrival;
+        let id = identifier(arrival.1);
+        let mut expected = self.relayed_packet(relay, id);
+        let left = publish.properties.message_expiry_interval;
         let whole = std::mem::replace(&mut expected.properties.message_expiry_interval, left);
         let is_wanted = relay
             .versions(versions)
@@ -177,14 +184,17 @@ impl<'a> Pair<'a> {
         versions: &[Version],
         full: &[Range<Duration>],
     ) -> Checked {
-        let (socket, own) = (self.socket, self.stay.session.producer);
+        let socket = self.socket;
+        let own = self.stay.session.producer;
         let relays = Vec::from_iter(self.relays.iter().filter(|relay| relay.audience.contains(&own)));
         if relays.is_empty() {
             return Ok(());
         }
         // For each publisher, the last relayed message and the highest stored sequence that have arrived.
-        let (mut relayed, mut stored) = (BTreeMap::<ProducerId, &Relay<'_>>::new(), BTreeMap::new());
-        let (mut arrived, mut times) = (BTreeMap::new(), Vec::new());
+        let mut relayed = BTreeMap::<ProducerId, &Relay<'_>>::new();
+        let mut stored = BTreeMap::new();
+        let mut arrived = BTreeMap::new();
+        let mut times = Vec::new();
         for &(moment, packet) in &socket.received {
             let Packet::Publish(publish) = packet else { continue };
             times.push(moment.at);

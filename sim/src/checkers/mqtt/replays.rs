@@ -12,8 +12,10 @@ use super::{Checked, Pair};
 impl Pair<'_> {
     /// Checks that no permitted replay rests while the inbox is empty. The model specifies what each step appends.
     pub(super) fn check_replays(&mut self) -> Checked {
-        let (stay, socket) = (self.stay, self.socket);
-        let (ledger, inbox) = (&socket.audit.history.ledger, stay.session.registration);
+        let stay = self.stay;
+        let socket = self.socket;
+        let ledger = &socket.audit.history.ledger;
+        let inbox = stay.session.registration;
         let is_permitted = |(filter, from): (&Name, &Name)| {
             let step =
                 SessionChange::ContinueReplay { filter: filter.clone(), includes_parent: true, from: from.clone() };
@@ -27,7 +29,8 @@ impl Pair<'_> {
                 && state.destinations[&inbox].messages.is_empty()
         };
         let is_removal = |event: &Event| matches!(event, Event::Removed { place, .. } if place.id == inbox);
-        let (what, mut since) = ("the rest of the retained messages", None);
+        let what = "the rest of the retained messages";
+        let mut since = None;
         for entry in &ledger[stay.attach.position..stay.end.map_or(ledger.len(), |end| end.position)] {
             // After an expiry or a purge, an empty inbox does not show that the client has acked.
             let is_withdrawn = entry.steps.iter().any(|it| it.events.iter().any(is_removal) && stay.own(it).is_none());

@@ -49,14 +49,17 @@ impl<'a> Socket<'a> {
         let stop = history.stages.iter().find(|(_, stage)| *stage == Stage::Stop).map(|(at, _)| *at);
         let at = stop.or(history.entries.last().map(|entry| entry.at)).unwrap_or_default();
         let end = Moment { index: usize::MAX, at, applied: history.ledger.partition_point(|entry| entry.at < at) };
-        let (mut sockets, mut connects, mut latest) = (Vec::<Self>::new(), BTreeMap::new(), BTreeMap::new());
+        let mut sockets = Vec::<Self>::new();
+        let mut connects = BTreeMap::new();
+        let mut latest = BTreeMap::new();
         for (index, entry) in history.entries.iter().enumerate() {
             let applied = match entry.observation {
                 // A server that fails in the middle of an entry may have answered before the ledger has that.
                 Observation::Mqtt(_, Wire::Received(_) | Wire::Closed(Hangup::Server)) => audit.state_at(entry.at),
                 _ => entry.applied,
             };
-            let (moment, process) = (Moment { index, at: entry.at, applied }, &entry.process);
+            let moment = Moment { index, at: entry.at, applied };
+            let process = &entry.process;
             match &entry.observation {
                 Observation::Called(call) => {
                     if let Action::Connect(connect @ Connect { session: Some(options), .. }) = &call.action {
@@ -98,7 +101,8 @@ impl<'a> Socket<'a> {
     }
 
     fn close(&mut self, moment: Moment, hangup: &'a Hangup) {
-        (self.closed, self.hangup) = (moment, Some(hangup));
+        self.closed = moment;
+        self.hangup = Some(hangup);
     }
 
     pub fn is_v5(&self) -> bool {

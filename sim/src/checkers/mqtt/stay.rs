@@ -111,7 +111,9 @@ impl<'a> Stay<'a> {
             {
                 let Some(Ok(Response::Attached(attached))) = logged.result() else { continue };
                 let session = attached.session.as_deref().expect("the model returns the session");
-                let (commands, consumers, end) = Default::default();
+                let commands = Default::default();
+                let consumers = Default::default();
+                let end = Default::default();
                 stays.push(Self { client: name, expiry_ms, attach: logged, session, commands, consumers, end });
             } else if let Some(stay) = stays.iter_mut().rfind(|stay| stay.has_sent(&logged)) {
                 stay.add(logged);

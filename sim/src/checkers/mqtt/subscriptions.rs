@@ -62,7 +62,8 @@ struct Request {
 fn with_settings(change: &SessionChange, includes_parent: bool, when_full: WhenFull) -> SessionChange {
     let mut change = change.clone();
     if let SessionChange::Subscribe { subscription, .. } = &mut change {
-        (subscription.includes_parent, subscription.when_full) = (includes_parent, when_full);
+        subscription.includes_parent = includes_parent;
+        subscription.when_full = when_full;
     }
     change
 }
@@ -266,7 +267,8 @@ impl<'a> Pair<'a> {
     /// A consumer needs a subscription. Closing it redelivers its messages, so that needs a cause too.
     fn check_consumers(&self) -> Checked {
         for consumer in &self.stay.consumers {
-            let (attach, details) = (&consumer.attach, brief(&consumer.attach.command));
+            let attach = &consumer.attach;
+            let details = brief(&consumer.attach.command);
             let Some(source) = &consumer.source else {
                 return Err(self.violation(Honest, attach.at, "a consumer belongs to no subscription", details));
             };

@@ -158,7 +158,8 @@ fn lift_storage_limits(state: &mut StateMachine) {
 /// Creates a queue, sends it a message and leases that.
 fn lease_a_message(state: &mut StateMachine, producer: ProducerId) {
     operate(state, Operation::CreateQueue { queue: late(), settings: Vec::new() });
-    let (to, options) = (Target::Queue(LATE), SendOptions::default());
+    let to = Target::Queue(LATE);
+    let options = SendOptions::default();
     apply(state, &Command::SendWithOptions { producer, sequence: Sequence(1), confirmed: Sequence(0), to, options });
     apply(
         state,

@@ -93,7 +93,8 @@ mod tests {
     const C_CATCHES_UP: [Step; 1] = [("c", Installed(100))];
 
     fn read(parts: &[&[Step]]) -> Result<(), String> {
-        let (mut raft, mut checker) = (RaftChecker::default(), QuarantineChecker::default());
+        let mut raft = RaftChecker::default();
+        let mut checker = QuarantineChecker::default();
         three_voters().iter().chain(&parts.concat()).try_for_each(|(host, op)| {
             raft.read(host, &op.event())?;
             checker.read(&raft, host, &op.event())

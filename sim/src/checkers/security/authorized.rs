@@ -50,7 +50,8 @@ pub(in crate::checkers) fn is_admitted(
     to: Duration,
 ) -> bool {
     audit.decisions(connection, from, to).any(|Decided { decision, .. }| {
-        let (first, actor) = (audit.position_of(decision.index), decision.actor());
+        let first = audit.position_of(decision.index);
+        let actor = decision.actor();
         let last = match decision.ruling {
             Ruling::Login { refusal: None, .. } if needs.is_empty() => first,
             Ruling::Admitted => first,
@@ -203,7 +204,10 @@ pub(in crate::checkers) fn check_quotas(audit: &Audit<'_>, first: &Record<'_>) -
     let servers = audit.state(first.start.applied).servers.members.count();
     let rivals = rivals(audit, actor, Duration::MAX);
     let users = 1 + rivals.iter().enumerate().filter(|(index, it)| !rivals[..*index].contains(it)).count() as u64;
-    let (mut messages, mut largest, mut open, mut end) = (0, 0, Vec::new(), first.start);
+    let mut messages = 0;
+    let mut largest = 0;
+    let mut open = Vec::new();
+    let mut end = first.start;
     let is_neighbour = |it: &&Record<'_>| it.id >= first.id && it.namespace() == Some(actor.namespace);
     for record in audit.calls().filter(is_neighbour).filter(|it| matches!(it.outcome, Some(Ok(_)))) {
         end = end.max(record.end);

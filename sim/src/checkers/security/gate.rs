@@ -85,12 +85,14 @@ impl<'a> Case<'_, 'a> {
             }
             Ruling::Revoked { .. } => require(standing.is_err(), "a valid login was revoked"),
             &Ruling::Rate { limit, admitted } => {
-                let (rate, now) = (limit.max(1) as f64, decided.local_ms);
+                let rate = limit.max(1) as f64;
+                let now = decided.local_ms;
                 let (left, since) = buckets.entry((&decided.server, *namespace)).or_insert((rate, now));
                 *left = rate.min(*left + rate * now.saturating_sub(*since) as f64 / 1000.0);
                 // The server's clock is known to a tick.
                 let is_used_up = *left < 1.0 + rate * 2.0 * audit.plan.tick.0 as f64 / 1000.0;
-                (*left, *since) = (*left - admitted as f64, now);
+                *left -= admitted as f64;
+                *since = now;
                 require(quotas.messages_per_second == Some(limit), "a rate is not the namespace's")?;
                 require(admitted > 0 || is_used_up, "messages were held back below their rate")
             }

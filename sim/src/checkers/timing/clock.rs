@@ -62,7 +62,8 @@ impl ClockChecker {
     }
 
     fn check(&mut self, point: Point, utc_ms: u64, tolerance: Tolerance) -> Result<(), String> {
-        let (index, at) = (self.index, point.true_ms);
+        let index = self.index;
+        let at = point.true_ms;
         let utc_error = i128::from(utc_ms) - i128::from(EPOCH_MS + at);
         if !tolerance.allows(utc_error) {
             return Err(format!("entry {index} was stamped at {at} ms with a UTC that is off by {utc_error:+} ms"));
@@ -71,7 +72,8 @@ impl ClockChecker {
         for earlier in [*behind, *ahead] {
             let gain = point.gain_since(earlier);
             if !tolerance.allows(gain) {
-                let (since, effect) = (earlier.true_ms, if gain > 0 { "early" } else { "late" });
+                let since = earlier.true_ms;
+                let effect = if gain > 0 { "early" } else { "late" };
                 return Err(format!(
                     "elapsed time went off by {gain:+} ms between {since} ms and entry {index} at {at} ms, so timers \
                      fire {effect}"
@@ -98,7 +100,8 @@ mod tests {
 
     /// Stamps and applies entries, given as true time, elapsed time and the error of UTC.
     fn read(entries: &[(u64, u64, i64)]) -> Result<(), String> {
-        let (mut checker, tolerance) = (ClockChecker::default(), Tolerance { early_ms: 10, late_ms: 100 });
+        let mut checker = ClockChecker::default();
+        let tolerance = Tolerance { early_ms: 10, late_ms: 100 };
         (1..).zip(entries).try_for_each(|(index, &(true_ms, elapsed_ms, utc_error))| {
             let utc_ms = (EPOCH_MS + true_ms).saturating_add_signed(utc_error);
             checker.read(&Event::EntryStamped { elapsed_ms, utc_ms }, true_ms, tolerance)?;

@@ -18,7 +18,8 @@ const UNNOTICED_MS_MAX: u64 = 2 * LEASE_TICK_MS + 500;
 pub(in crate::checkers) fn check(audit: &Audit<'_>) -> Checked {
     let stamped = Vec::from_iter(audit.history.ledger.iter().filter(|it| it.follows_outage.is_some()).map(|it| &**it));
     (1..stamped.len()).try_for_each(|next| {
-        let (last, entry) = (stamped[next - 1], stamped[next]);
+        let last = stamped[next - 1];
+        let entry = stamped[next];
         let is_first_of_term = audit.history.terms.values().any(|first| (last.index + 1..=entry.index).contains(first));
         if entry.follows_outage == Some(true) {
             ensure(is_first_of_term || may_have_stalled(audit, last.at, entry.at), || {

@@ -69,7 +69,8 @@ impl Occurrences {
 
     fn next(self, after: Timestamp) -> Timestamp {
         let since_first = (after.0 + 1).saturating_sub(self.first);
-        let (start, within) = (since_first / self.period * self.period, since_first % self.period);
+        let start = since_first / self.period * self.period;
+        let within = since_first % self.period;
         let within = Some(within.next_multiple_of(self.step)).filter(|it| *it < self.length);
         Timestamp(self.first + start + within.unwrap_or(self.period))
     }
@@ -80,7 +81,8 @@ impl Occurrences {
 }
 
 pub(in crate::checkers) fn check(audit: &Audit<'_>) -> Checked {
-    let (mut latest, early_ms) = (BTreeMap::new(), Tolerance::of(audit.plan).early_ms);
+    let mut latest = BTreeMap::new();
+    let early_ms = Tolerance::of(audit.plan).early_ms;
     let mut buckets = BTreeMap::new();
     for logged in &audit.log.commands {
         let Command::AdvanceSchedule(step) = &logged.command else { continue };
@@ -120,7 +122,8 @@ fn rates(audit: &Audit<'_>, logged: &Logged<'_>, step: &ScheduleStep) -> Vec<Opt
 type Buckets = BTreeMap<(Origin, NamespaceId), (u64, f64, u64)>;
 
 fn check_rate(audit: &Audit<'_>, logged: &Logged<'_>, step: &ScheduleStep, buckets: &mut Buckets) -> Checked {
-    let (rates, now) = (rates(audit, logged, step), audit.state(logged.state).now.elapsed.0);
+    let rates = rates(audit, logged, step);
+    let now = audit.state(logged.state).now.elapsed.0;
     for event in &logged.step.events {
         let (Event::Occurred { namespace, outcome: Occurrence::Sent(_), .. }, Cause::Command(call)) =
             (event, &logged.step.cause)
@@ -149,7 +152,8 @@ fn check_step(audit: &Audit<'_>, logged: &Logged<'_>, step: &ScheduleStep) -> Ch
     let Some((state, stored)) = sources.last() else {
         return require(false, Guarantee::Honest, "a step is for a revision that its schedule never had");
     };
-    let (schedule, handled) = (&stored.schedule, stored.status.handled_up_to);
+    let schedule = &stored.schedule;
+    let handled = stored.status.handled_up_to;
     let Some(occurrences) = Occurrences::of(&schedule.timing) else {
         return require(false, Guarantee::Honest, "a schedule has an invalid timing");
     };
@@ -197,7 +201,9 @@ fn check_step(audit: &Audit<'_>, logged: &Logged<'_>, step: &ScheduleStep) -> Ch
 /// for as long as the namespace handles an occurrence in each of its intervals.
 pub(in crate::checkers) fn overdue(audit: &Audit<'_>) -> Vec<Range<Duration>> {
     let due_of = |state: &Model, id: &Id| state.schedules.get(id).and_then(|it| Some((it.revision, it.due?)));
-    let (mut waiting, mut throttled_until, mut periods) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    let mut waiting = BTreeMap::new();
+    let mut throttled_until = BTreeMap::new();
+    let mut periods = Vec::new();
     for entry in &audit.history.ledger {
         for event in entry.steps.iter().flat_map(|step| &step.events) {
             if let Event::Occurred { namespace, .. } = event

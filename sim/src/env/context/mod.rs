@@ -526,7 +526,8 @@ impl Context {
     }
 
     pub(crate) fn observed(&self) -> BTreeMap<String, ServerState> {
-        let (hosts, observed) = (self.hosts.borrow(), self.observed.borrow());
+        let hosts = self.hosts.borrow();
+        let observed = self.observed.borrow();
         observed.iter().map(|(host, state)| (hosts[*host].name.to_string(), state.clone())).collect()
     }
 

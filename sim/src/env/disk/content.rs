@@ -92,7 +92,8 @@ impl Content {
         if bytes == 0 {
             return 0;
         }
-        let (first, last) = (offset / PAGE_BYTES, (offset + bytes as u64 - 1) / PAGE_BYTES);
+        let first = offset / PAGE_BYTES;
+        let last = (offset + bytes as u64 - 1) / PAGE_BYTES;
         (last - first + 1 - self.pages.range(first..=last).count() as u64) * PAGE_BYTES
     }
 
@@ -122,7 +123,8 @@ impl Content {
             return;
         }
         for_pieces(offset, bytes.len(), PAGE_BYTES, |page, start, range| {
-            let (from, bytes) = (page * PAGE_BYTES + start as u64, &bytes[range]);
+            let from = page * PAGE_BYTES + start as u64;
+            let bytes = &bytes[range];
             let sectors = from / SECTOR_BYTES..=(from + bytes.len() as u64 - 1) / SECTOR_BYTES;
             let was_zero = !matches!(self.pages.get(&page), Some(Some(_)));
             if was_zero && is_zero(bytes) && self.unsynced.range(sectors.clone()).next().is_none() {
@@ -176,7 +178,8 @@ impl Content {
 
     /// Discards data beyond `len`, so that it reads as zeros if the file grows again.
     fn zero_from(&mut self, len: u64) {
-        let (page, start) = (len / PAGE_BYTES, (len % PAGE_BYTES) as usize);
+        let page = len / PAGE_BYTES;
+        let start = (len % PAGE_BYTES) as usize;
         if start > 0 {
             if let Some(Some(bytes)) = self.pages.get_mut(&page) {
                 Arc::make_mut(bytes)[start..].fill(0);
@@ -228,7 +231,8 @@ impl Content {
                 self.restore(sector, unsynced.durable.as_deref());
             }
         }
-        let (low, high) = (self.len.min(self.durable_len), self.len.max(self.durable_len));
+        let low = self.len.min(self.durable_len);
+        let high = self.len.max(self.durable_len);
         let len = match survival {
             Survival::Nothing => self.durable_len,
             Survival::Everything => self.len,
@@ -258,7 +262,8 @@ impl Content {
         let first = page * PAGE_BYTES / SECTOR_BYTES;
         let sectors = (first..first + PAGE_BYTES / SECTOR_BYTES)
             .filter(|sector| !self.unsynced.contains_key(sector) && sector * SECTOR_BYTES < self.len);
-        let (mut full, mut all) = (Vec::new(), Vec::new());
+        let mut full = Vec::new();
+        let mut all = Vec::new();
         for sector in sectors {
             let start = (sector * SECTOR_BYTES % PAGE_BYTES) as usize;
             if bytes[start..start + SECTOR].iter().any(|b| *b != 0) {
@@ -286,7 +291,8 @@ impl Content {
 
     fn restore(&mut self, sector: u64, durable: Option<&Sector>) {
         let offset = sector * SECTOR_BYTES;
-        let (page, start) = (offset / PAGE_BYTES, (offset % PAGE_BYTES) as usize);
+        let page = offset / PAGE_BYTES;
+        let start = (offset % PAGE_BYTES) as usize;
         match durable {
             Some(bytes) => {
                 bytes_of(self.pages.entry(page).or_default())[start..start + SECTOR].copy_from_slice(bytes);

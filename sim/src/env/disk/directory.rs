@@ -121,7 +121,8 @@ fn put(names: &mut BTreeMap<String, Node>, changes: Vec<(String, Option<Node>)>)
 
 /// Renames an entry. Within one directory this is atomic, as on journaling file systems.
 pub(super) fn rename(source: (&DirectoryNode, &str), target: (&DirectoryNode, &str), node: Node) {
-    let (from, to) = ((source.1.to_owned(), None), (target.1.to_owned(), Some(node.clone())));
+    let from = (source.1.to_owned(), None);
+    let to = (target.1.to_owned(), Some(node.clone()));
     if Arc::ptr_eq(source.0, target.0) {
         source.0.lock().change(Change { names: vec![to, from], depends_on: None });
     } else {

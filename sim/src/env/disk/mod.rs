@@ -144,7 +144,8 @@ impl Drive {
     /// `seed` also seeds the copy's RNG. Collect the result with [`Drive::take_copy`].
     pub fn copy_before(&self, changes: u32, seed: u64) {
         let mut state = self.0.state.lock();
-        (state.copy_request, state.copy) = (Some((changes, seed)), None);
+        state.copy_request = Some((changes, seed));
+        state.copy = None;
     }
 
     /// Takes the requested copy, if it has been made. It is an independent drive with the same unsynced state, no
@@ -268,7 +269,9 @@ impl State {
     fn end_process(&mut self) {
         self.process += 1;
         self.locked = false;
-        (self.failed, self.failed_reads, self.full) = (false, 0, false);
+        self.failed = false;
+        self.failed_reads = 0;
+        self.full = false;
     }
 
     fn to_drive(&self, host: &str, seed: u64) -> Drive {

@@ -66,7 +66,8 @@ fn bytes_of(disk: &SimDisk, path: &str) -> Vec<u8> {
 
 /// Whether a power cut may turn `file` into `recovered`: each sector must be its durable or its visible version.
 fn is_valid_crash_result(file: &ModelFile, recovered: &[u8]) -> bool {
-    let (low, high) = (file.visible.len().min(file.durable.len()), file.visible.len().max(file.durable.len()));
+    let low = file.visible.len().min(file.durable.len());
+    let high = file.visible.len().max(file.durable.len());
     if recovered.len() < low || recovered.len() > high {
         return false;
     }

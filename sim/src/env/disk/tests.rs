@@ -221,7 +221,8 @@ fn eviction_drops_clean_pages_only() {
 #[test]
 fn stalled_sync_is_durable_once_finished() {
     let installed = Context::install(&Default::default(), Trace::new(TraceOutput::Discard));
-    let (drive, second) = (drive(), Duration::from_secs(1));
+    let drive = drive();
+    let second = Duration::from_secs(1);
     let at = |now: Duration| installed.0.set_between_steps(Some(now));
     at(Duration::ZERO);
     let disk = drive.attach();

@@ -243,7 +243,8 @@ impl Sockets {
     /// the bandwidth is limited, at most [`UNSENT_BYTES_MAX`] of them wait for it, as with `TCP_NOTSENT_LOWAT`.
     pub(crate) fn poll_write(&mut self, socket: SocketId, waker: &Waker, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let Some(connection) = self.connections.get_mut(&socket.connection) else { return Poll::Pending };
-        let (end, pipe) = (&mut connection.ends[socket.side], &mut connection.pipes[socket.side]);
+        let end = &mut connection.ends[socket.side];
+        let pipe = &mut connection.pipes[socket.side];
         match end.state {
             State::Connecting | State::Closed => return Poll::Pending,
             State::Failed(kind) => return Poll::Ready(Err(kind.into())),

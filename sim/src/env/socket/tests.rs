@@ -128,7 +128,8 @@ fn connect_times_out_after_two_minutes() {
 #[test]
 fn killed_process_closes_its_connections_and_refuses_new_ones() {
     let mut pair = Pair::new("");
-    let ((idle, _), (busy, _)) = (pair.open(A), pair.open(A));
+    let (idle, _) = pair.open(A);
+    let (busy, _) = pair.open(A);
     let _ = pair.write(busy, 5);
     pair.wait(10);
     pair.sockets.end_process(B);
@@ -254,7 +255,8 @@ fn slow_link_takes_more_only_as_it_sends() {
 #[test]
 fn closed_port_stalls_inbound_connections_only() {
     let mut pair = Pair::new("");
-    let ((inbound, _), (outbound, reply)) = (pair.open(A), pair.open(B));
+    let (inbound, _) = pair.open(A);
+    let (outbound, reply) = pair.open(B);
     pair.filter(FilterAction::Drop, Selector::All);
     assert!(!pair.carries(inbound, 5) && pair.dial(A, 100).1.is_pending());
     assert!(pair.carries(outbound, 50_000) && pair.carries(reply, 50_000));

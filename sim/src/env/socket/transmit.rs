@@ -96,7 +96,8 @@ impl Sockets {
             if *arrives > self.now {
                 return self.schedule(sender, *arrives);
             }
-            let (bytes, is_syn) = (packet.payload_bytes(), matches!(packet, Packet::Syn));
+            let bytes = packet.payload_bytes();
+            let is_syn = matches!(packet, Packet::Syn);
             let is_acked = self.action_for(connection, sender.peer().side, 0, false) == PacketAction::Deliver;
             let unacked_bytes = if is_acked { 0 } else { connection.pipes[sender.side].unacked_bytes + bytes };
             match self.action_for(connection, sender.side, bytes, is_syn) {
@@ -116,7 +117,8 @@ impl Sockets {
                 self.effects.wake.extend(connection.ends[sender.side].writer.take());
             }
             let pipe = &mut connection.pipes[sender.side];
-            (pipe.losses, pipe.unacked_bytes) = (0, unacked_bytes);
+            pipe.losses = 0;
+            pipe.unacked_bytes = unacked_bytes;
             if let Some(segment) = pipe.segments.pop_front() {
                 self.receive(sender.peer(), segment.packet);
             }
@@ -166,8 +168,10 @@ impl Sockets {
     /// Handles a packet that has reached the host of `socket`.
     fn receive(&mut self, socket: SocketId, packet: Packet) {
         let Some(connection) = self.connections.get(&socket.connection) else { return };
-        let (End { host, state, .. }, port) = (&connection.ends[socket.side], connection.port);
-        let (host, state) = (*host, *state);
+        let End { host, state, .. } = &connection.ends[socket.side];
+        let port = connection.port;
+        let host = *host;
+        let state = *state;
         match (packet, state) {
             (Packet::Reset, _) => self.on_reset(socket),
             (Packet::Syn, State::Connecting) if self.listener_at(host, port).is_some() => {
@@ -201,7 +205,8 @@ impl Sockets {
 
     fn reply_with_reset(&mut self, socket: SocketId) {
         let Some(connection) = self.connections.get_mut(&socket.connection) else { return };
-        let (state, pipe) = (connection.ends[socket.side].state, &mut connection.pipes[socket.side]);
+        let state = connection.ends[socket.side].state;
+        let pipe = &mut connection.pipes[socket.side];
         if !pipe.segments.back().is_some_and(|last| matches!(last.packet, Packet::Reset)) {
             pipe.discard_unsent(self.now);
             pipe.is_abandoned = false;

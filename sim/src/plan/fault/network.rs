@@ -174,7 +174,8 @@ impl FaultFamily for NetworkFault {
 
 fn direction(args: &str, usage: &str) -> Result<(Vec<String>, Vec<String>), String> {
     let (from, to) = args.split_once('>').ok_or_else(|| format!("expected `{usage}`"))?;
-    let (from, to) = (names(from)?, names(to)?);
+    let from = names(from)?;
+    let to = names(to)?;
     check_unique(from.iter().chain(&to))?;
     Ok((from, to))
 }

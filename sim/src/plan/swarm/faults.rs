@@ -106,7 +106,8 @@ fn generated(fault: impl Into<Fault>, longest: u64) -> Option<(Fault, u64)> {
 
 /// Returns a fault that may leave fewer voters, unless the plan's disk losses would then exceed a minority.
 fn if_survivable(plan: &Plan, fault: MembershipFault) -> Option<(Fault, u64)> {
-    let (mut smaller, fault) = (plan.clone(), Fault::from(fault));
+    let mut smaller = plan.clone();
+    let fault = Fault::from(fault);
     smaller.faults.push(Interval { at: Millis(0), duration: Millis(0), fault: fault.clone() });
     (plan.disk_losses() <= smaller.max_disk_losses()).then_some((fault, 6000))
 }

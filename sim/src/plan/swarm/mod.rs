@@ -132,8 +132,12 @@ fn dense_traffic(plan: &mut Plan, rng: &mut SeededRng) {
     let is_mqtt = matches!(focus, Wills | LastValues | Groups);
     plan.protocols.retain(|_| rng.random_bool(0.4));
     plan.protocols.insert(if is_mqtt { pick(rng, &[Protocol::Mqtt3, Protocol::Mqtt5]) } else { Protocol::Library });
-    (plan.mix.dense, plan.mix.overlaps, plan.clients, plan.operations) = (1, 1, 4, rng.random_range(300..=500));
-    (plan.duration, plan.payload) = (Millis(1000 + 5 * u64::from(plan.operations)), 0..=400.min(*plan.payload.end()));
+    plan.mix.dense = 1;
+    plan.mix.overlaps = 1;
+    plan.clients = 4;
+    plan.operations = rng.random_range(300..=500);
+    plan.duration = Millis(1000 + 5 * u64::from(plan.operations));
+    plan.payload = 0..=400.min(*plan.payload.end());
 }
 
 /// Includes each variant with the same probability, which is one of `densities`.

@@ -18,7 +18,8 @@ pub(super) fn draw(plan: &mut Plan, rng: &mut SeededRng) {
     mix.backup_retention_ms = pick(rng, &[0, 1000, 1000, 4000, mix.backup_retention_ms]);
     mix.backup_log_bytes = pick(rng, &[0, mix.backup_log_bytes]);
     for _ in 0..rng.random_range(0..=3) {
-        let (at, lasts) = (rng.random_range(0..RANDOM_FAULTS_MS - 500), rng.random_range(1..=5000));
+        let at = rng.random_range(0..RANDOM_FAULTS_MS - 500);
+        let lasts = rng.random_range(1..=5000);
         let fault = match rng.random_range(0..6) {
             0 => StoreFault::Down,
             1 => StoreFault::Full,
@@ -34,7 +35,8 @@ pub(super) fn draw(plan: &mut Plan, rng: &mut SeededRng) {
     }
     plan.mix.lax_store = rng.random_bool(0.25).into();
     if rng.random_bool(0.3) {
-        let (at, lasts) = (rng.random_range(0..RANDOM_FAULTS_MS - 500), rng.random_range(1..=5000));
+        let at = rng.random_range(0..RANDOM_FAULTS_MS - 500);
+        let lasts = rng.random_range(1..=5000);
         plan.schedule(at, lasts, StoreFault::Unmounted);
         // A server that starts meanwhile has only its disk to tell it that this is not its store.
         if rng.random_bool(0.5) {

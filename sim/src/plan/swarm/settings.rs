@@ -36,7 +36,8 @@ pub(super) fn non_voters(plan: &mut Plan, rng: &mut SeededRng) {
         5 => (5, VoterCount::Three),
         _ => (pick(rng, &[7, 15]), pick(rng, &[VoterCount::Three, VoterCount::Five])),
     };
-    (plan.servers, plan.voters) = (('a'..).take(count).map(String::from).collect(), voters);
+    plan.servers = ('a'..).take(count).map(String::from).collect();
+    plan.voters = voters;
     vary(rng, &mut plan.mix.voter_timeout_ms, 0.85, &[300, 1000, 1000, 2500]);
     let mut zones = vec![Vec::new(); pick(rng, &[1, 2, 3, 3, 3, 4])];
     for server in &plan.servers {
@@ -81,13 +82,15 @@ pub(super) fn storage(plan: &mut Plan, rng: &mut SeededRng) {
 
 /// Lets messages expire or be deleted while they are being read from disk.
 pub(super) fn slow_cold_reads(plan: &mut Plan, rng: &mut SeededRng) {
-    (plan.payload_cache, plan.cache_bytes) = (0, 0);
+    plan.payload_cache = 0;
+    plan.cache_bytes = 0;
     plan.blocking_delay = Millis(0)..=Millis(rng.random_range(10..=30));
     plan.features.extend([Feature::Expiry, Feature::Batches, Feature::SlowConsumers, Feature::Quotas, Feature::Churn]);
 }
 
 pub(super) fn limits(plan: &mut Plan, rng: &mut SeededRng) {
-    let (mix, buffer) = (&mut plan.mix, (plan.payload.end() * 4).max(8 << 10));
+    let mix = &mut plan.mix;
+    let buffer = (plan.payload.end() * 4).max(8 << 10);
     vary(rng, &mut mix.snapshot_chunk, 0.5, &[256, 4 << 10, 64 << 10]);
     vary(rng, &mut mix.read_batch_bytes, 0.5, &[1, 512, 4 << 10, 64 << 10]);
     vary(rng, &mut mix.max_batch, 0.4, &[1, 2, 3, 8]);
@@ -109,7 +112,8 @@ pub(super) fn work_limit(plan: &mut Plan, rng: &mut SeededRng) {
 
 pub(super) fn quotas(plan: &mut Plan, rng: &mut SeededRng) {
     if plan.has(Feature::Quotas) {
-        let (mix, bytes) = (&mut plan.mix, plan.payload.end() * 2 + 2000);
+        let mix = &mut plan.mix;
+        let bytes = plan.payload.end() * 2 + 2000;
         vary(rng, &mut mix.inbox_messages, 0.5, &[1, 3, 10, 30]);
         vary(rng, &mut mix.inbox_bytes, 0.3, &[bytes, bytes * 4]);
         vary(rng, &mut mix.producers_per_client, 0.2, &[1, 2, 4]);
@@ -128,17 +132,31 @@ pub(super) fn unusual_network(plan: &mut Plan, rng: &mut SeededRng) {
     plan.payload = *plan.payload.start()..=(*plan.payload.end()).min(4000);
     let large = rng.random_range(40_000..=200_000);
     match rng.random_range(0..9) {
-        0 | 1 => (plan.mix.slow_clients, plan.mix.socket_buffer) = (1, 32 << 10),
+        0 | 1 => {
+            plan.mix.slow_clients = 1;
+            plan.mix.socket_buffer = 32 << 10;
+        }
         // The balancer has no health checks, so a client may try every server before it finds one that works.
         2 | 3 => plan.mix.balancer = (plan.servers.len() <= 3).into(),
         4 => {
             let min = rng.random_range(50..=90);
-            (plan.latency, plan.election_timeout, plan.mix.odd_settings) = (Millis(min)..=Millis(min + 10), None, 0);
+            plan.latency = Millis(min)..=Millis(min + 10);
+            plan.election_timeout = None;
+            plan.mix.odd_settings = 0;
         }
-        5 => (plan.operations, plan.payload, plan.mix.client_bandwidth) = (40, 0..=large, large.max(100_000)),
-        6 => (plan.operations, plan.payload, plan.mix.socket_buffer) = (40, 0..=large, large / 10),
+        5 => {
+            plan.operations = 40;
+            plan.payload = 0..=large;
+            plan.mix.client_bandwidth = large.max(100_000);
+        }
+        6 => {
+            plan.operations = 40;
+            plan.payload = 0..=large;
+            plan.mix.socket_buffer = large / 10;
+        }
         _ => {
-            (plan.operations, plan.mix.large_payloads) = (plan.operations / 2, rng.random_range(5..=20));
+            plan.operations /= 2;
+            plan.mix.large_payloads = rng.random_range(5..=20);
             // Servers assume that their links carry at least 512 KiB/s.
             vary(rng, &mut plan.mix.peer_bandwidth, 0.6, &[512 << 10, 2 << 20]);
         }
@@ -156,7 +174,8 @@ pub(super) fn largest_payloads(plan: &mut Plan, rng: &mut SeededRng) {
 
 /// Idles for over a minute, after which idle connections are handled differently.
 pub(super) fn idle_period(plan: &mut Plan, rng: &mut SeededRng) {
-    (plan.mix.idle_period_ms, plan.tick) = (rng.random_range(65_000..=75_000), Millis(5));
+    plan.mix.idle_period_ms = rng.random_range(65_000..=75_000);
+    plan.tick = Millis(5);
 }
 
 /// On a full disk, the last WAL segment must hold all commands in flight and still have space for votes, as it does with

@@ -51,7 +51,9 @@ fn lasting_failure(plan: &Plan, rng: &mut SeededRng, server: String) -> Fault {
 /// Damages the checkpoint of a server that caches nothing. Often another is down, so that the quarantine has to wait.
 pub(super) fn damaged_cold_reads(plan: &mut Plan, rng: &mut SeededRng) {
     let Some(victim) = victim(rng, plan).filter(|victim| victim != LEADER) else { return };
-    (plan.payload_cache, plan.cache_bytes, plan.operations) = (0, 0, plan.operations.min(150));
+    plan.payload_cache = 0;
+    plan.cache_bytes = 0;
+    plan.operations = plan.operations.min(150);
     let at = rng.random_range(3000..=6000);
     if rng.random_bool(0.7) {
         let files = pick(rng, &[Files::Checkpoint, Files::Messages]);
@@ -84,7 +86,8 @@ pub(super) fn upgrade(plan: &mut Plan, rng: &mut SeededRng) {
         plan.schedule(0, upgraded, HostFault::OldRelease(server.clone()));
         restart(plan, rng, upgraded, server);
         if rng.random_bool(0.25) {
-            let (at, lasts) = (upgraded + rng.random_range(400..=1500), rng.random_range(500..=1500));
+            let at = upgraded + rng.random_range(400..=1500);
+            let lasts = rng.random_range(500..=1500);
             plan.schedule(at, lasts, HostFault::OldRelease(server.clone()));
             restart(plan, rng, at, server);
             restart(plan, rng, at + lasts, server);
@@ -95,7 +98,8 @@ pub(super) fn upgrade(plan: &mut Plan, rng: &mut SeededRng) {
 /// Fills a disk for several seconds, so that its server rejects sends in the middle of a pipeline.
 pub(super) fn full_disk(plan: &mut Plan, rng: &mut SeededRng) {
     let Some(server) = dispensable(plan, rng) else { return };
-    let (at, lasts) = (rng.random_range(1000..=3000), rng.random_range(3000..=4000));
+    let at = rng.random_range(1000..=3000);
+    let lasts = rng.random_range(3000..=4000);
     plan.schedule(at, lasts, DiskFault::FullDisk(server.clone(), rng.random_range(1..=64)));
     if rng.random_bool(0.5) {
         // After a restart, the server receives all missed entries at once.
@@ -108,9 +112,12 @@ pub(super) fn full_disk(plan: &mut Plan, rng: &mut SeededRng) {
 /// Makes a server fall far enough behind to need a snapshot, and then disrupts the transfer.
 pub(super) fn lagging_follower(plan: &mut Plan, rng: &mut SeededRng) {
     let Some(server) = dispensable(plan, rng) else { return };
-    (plan.retain_entries, plan.segment_bytes) = (0, 8 << 10);
-    let (at, lasts) = (rng.random_range(500..=2000), rng.random_range(2000..=4500));
-    let (back, peers) = (at + lasts, plan.peers_of(&server));
+    plan.retain_entries = 0;
+    plan.segment_bytes = 8 << 10;
+    let at = rng.random_range(500..=2000);
+    let lasts = rng.random_range(2000..=4500);
+    let back = at + lasts;
+    let peers = plan.peers_of(&server);
     let absences = [silence(rng, server.clone()), NetworkFault::OneWay(peers.clone(), vec![server.clone()]).into()];
     plan.schedule(at, lasts, pick(rng, &absences));
     // A leader keeps log entries for a recently seen follower. The next leader does not.
@@ -137,7 +144,8 @@ pub(super) fn deposed_leader(plan: &mut Plan, rng: &mut SeededRng) {
     if plan.servers.len() < 3 {
         return;
     }
-    (plan.retain_entries, plan.segment_bytes) = (plan.retain_entries.min(4), 8 << 10);
+    plan.retain_entries = plan.retain_entries.min(4);
+    plan.segment_bytes = 8 << 10;
     plan.payload = *plan.payload.start()..=(*plan.payload.end()).max(2000);
     let mut at = rng.random_range(1000..=2500);
     for _ in 0..rng.random_range(1..=3) {
@@ -214,7 +222,8 @@ pub(super) fn lost_voter(plan: &mut Plan, rng: &mut SeededRng) {
         return;
     }
     let server = if rng.random_bool(0.5) { LEADER.into() } else { pick(rng, &plan.servers) };
-    let (at, lasts) = (rng.random_range(1000..=3000), timeout + rng.random_range(500..=4000));
+    let at = rng.random_range(1000..=3000);
+    let lasts = timeout + rng.random_range(500..=4000);
     plan.schedule(at, lasts, silence(rng, server));
     if rng.random_bool(0.6) {
         let other = if rng.random_bool(0.6) { LEADER.into() } else { pick(rng, &plan.servers) };
@@ -257,7 +266,8 @@ pub(super) fn outage(plan: &mut Plan, rng: &mut SeededRng) {
     let fault =
         if rng.random_bool(0.2) { cut(rng, server, plan.client_names()) } else { lasting_failure(plan, rng, server) };
     // The pause lets a leader be elected, and lost disks be replaced.
-    let (at, lasts) = (plan.duration.0 + 1000, bound + 1000);
+    let at = plan.duration.0 + 1000;
+    let lasts = bound + 1000;
     plan.duration.0 = at + lasts + 1;
     plan.schedule(at, lasts, fault);
     // A new process has to find a working server too.
@@ -268,7 +278,8 @@ pub(super) fn outage(plan: &mut Plan, rng: &mut SeededRng) {
 
 /// Makes all links or all disks slow, or the links lossy, for longer than a client may go without progress.
 fn slow_majority(plan: &mut Plan, rng: &mut SeededRng) {
-    let (at, lasts) = (plan.duration.0 + 1000, plan.slow_progress_bound().as_millis() as u64 + 3000);
+    let at = plan.duration.0 + 1000;
+    let lasts = plan.slow_progress_bound().as_millis() as u64 + 3000;
     plan.duration.0 = at + lasts + 1;
     let clients = plan.client_names().into_iter().filter(|_| rng.random());
     let hosts = Vec::from_iter(plan.server_hosts().into_iter().chain(clients).map(|host| vec![host]));
@@ -296,10 +307,16 @@ pub(super) fn slow_disks(plan: &mut Plan, rng: &mut SeededRng) {
     let sync_ms = pick(rng, &[600, 1200, 1200, 2200, 3500, 5000]);
     // With the usual tiny limits, every entry would wait for a new segment and a checkpoint.
     plan.mix = crate::plan::Mix { slow_disk_ms: sync_ms, overlaps: plan.mix.overlaps, ..Default::default() };
-    (plan.segment_bytes, plan.payload_cache, plan.retain_entries) = (4 << 20, 4 << 20, 512);
-    (plan.election_timeout, plan.tick, plan.operations) = (None, Millis(8), plan.operations / 2);
-    (plan.faults, plan.core) = Default::default();
-    let (at, fails_after) = (rng.random_range(2000..5000), rng.random_range(0..8 * sync_ms));
+    plan.segment_bytes = 4 << 20;
+    plan.payload_cache = 4 << 20;
+    plan.retain_entries = 512;
+    plan.election_timeout = None;
+    plan.tick = Millis(8);
+    plan.operations /= 2;
+    plan.faults = Default::default();
+    plan.core = Default::default();
+    let at = rng.random_range(2000..5000);
+    let fails_after = rng.random_range(0..8 * sync_ms);
     plan.duration.0 = at + fails_after + plan.slow_progress_bound().as_millis() as u64 + 3000;
     let mut servers = plan.servers.clone();
     servers.shuffle(rng);

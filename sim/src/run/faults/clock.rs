@@ -11,7 +11,8 @@ impl Runner<'_> {
 
     fn update_clock(&mut self, at: usize) {
         let name = self.hosts.at(at).name.clone();
-        let (mut ahead_ms, mut rate) = (0i64, 1.0f64);
+        let mut ahead_ms = 0i64;
+        let mut rate = 1.0f64;
         for fault in self.faults.active() {
             match fault {
                 Fault::Clock(ClockFault::Jump { host, behind, by }) if *host == name => {

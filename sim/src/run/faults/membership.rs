@@ -53,7 +53,8 @@ impl Runner<'_> {
             MembershipFault::Remove(server) => {
                 self.on_host(server, |runner, at| {
                     let host = runner.hosts.at(at);
-                    (host.should_leave, host.may_retire) = (true, true);
+                    host.should_leave = true;
+                    host.may_retire = true;
                 });
                 AdminAction::Remove(server.clone())
             }

@@ -156,7 +156,8 @@ impl Runner<'_> {
     }
 
     fn current_leader(&self) -> Option<String> {
-        let (plan, healthy) = (self.plan.clone(), Vec::new());
+        let plan = self.plan.clone();
+        let healthy = Vec::new();
         self.scenario.leader(&ClusterView { observed: self.context.observed(), plan, healthy })
     }
 

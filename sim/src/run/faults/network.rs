@@ -61,7 +61,8 @@ impl Runner<'_> {
                 }
             }
             NetworkFault::Filter { action, selector: Selector::One, from, to } if edge == Edge::Begin => {
-                let (from, to) = (self.indexes_of(from), self.indexes_of(to));
+                let from = self.indexes_of(from);
+                let to = self.indexes_of(to);
                 let until = planned.end().min(self.plan.duration).into();
                 let mut rng = seeded_rng(self.plan.seed, &planned.to_string());
                 self.context.sockets(|sockets| sockets.filter_one(*action, (&from, &to), until, &mut rng));
@@ -79,7 +80,8 @@ impl Runner<'_> {
 
     /// The pairs of hosts between which even a new connection may fail or be slow.
     pub(super) fn impaired_links(&self, pace: Pace) -> Vec<(String, String)> {
-        let (links, names) = (self.faulty_links(pace), self.hosts.names());
+        let links = self.faulty_links(pace);
+        let names = self.hosts.names();
         let is_faulty = |from, to| {
             self.hosts.index_of(from).zip(self.hosts.index_of(to)).is_some_and(|pair| links.contains_key(&pair))
         };
@@ -89,7 +91,8 @@ impl Runner<'_> {
 
     fn faulty_links(&self, pace: Pace) -> Links {
         let mut links = Links::new();
-        let (names, healed) = (self.hosts.names(), &self.faults.healed);
+        let names = self.hosts.names();
+        let healed = &self.faults.healed;
         for fault in self.faults.active().filter(|fault| pace == Pace::Fast || !self.plan.is_mere_slowness(fault)) {
             let Fault::Network(fault) = fault else { continue };
             for (from, to) in links_of(fault, &names) {

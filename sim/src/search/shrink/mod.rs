@@ -175,8 +175,10 @@ impl Shrinker {
 
 /// Describes the size of a plan in one line.
 pub fn size(plan: &Plan) -> String {
-    let (faults, servers) = (plan.faults.len(), plan.servers.len());
-    let (operations, features) = (operations(plan).count(), plan.features.len());
+    let faults = plan.faults.len();
+    let servers = plan.servers.len();
+    let operations = operations(plan).count();
+    let features = plan.features.len();
     [
         counted(faults, "fault"),
         counted(servers, "server"),
@@ -221,13 +223,15 @@ pub fn shrink(
             progress.finished = true;
             break;
         }
-        let (mut tried, mut has_failed) = (0, false);
+        let mut tried = 0;
+        let mut has_failed = false;
         run_ordered(
             ahead.iter().map(|(plan, _)| plan),
             jobs,
             |plan| fails(plan),
             |_, fails| {
-                (tried, has_failed) = (tried + 1, fails);
+                tried += 1;
+                has_failed = fails;
                 if fails { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             },
         );

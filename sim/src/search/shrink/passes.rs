@@ -32,7 +32,8 @@ fn changed(plan: &Plan, change: impl FnOnce(&mut Plan)) -> Plan {
     plan.skip.retain(|operation| *operation < plan.operations);
     let clients = plan.client_names();
     // Drop faults whose hosts no longer exist, or that start after the safety phase.
-    let (servers, duration) = (plan.server_hosts(), plan.duration);
+    let servers = plan.server_hosts();
+    let duration = plan.duration;
     plan.faults.retain(|interval| {
         let exists = |name: &String| name == LEADER || servers.iter().chain(&clients).any(|host| host == name);
         let hosts = interval.fault.hosts();
@@ -93,7 +94,8 @@ fn fewer_operations(plan: &Plan, item: usize) -> Option<Vec<Plan>> {
 }
 
 fn smaller_payloads(plan: &Plan, item: usize) -> Option<Vec<Plan>> {
-    let (min, max) = (*plan.payload.start(), *plan.payload.end());
+    let min = *plan.payload.start();
+    let max = *plan.payload.end();
     (item == 0).then(|| {
         let mut plans: Vec<Plan> =
             smaller(max, min).into_iter().map(|max| changed(plan, |candidate| candidate.payload = min..=max)).collect();
@@ -152,9 +154,11 @@ fn rounder_times(plan: &Plan, item: usize) -> Option<Vec<Plan>> {
     let mut plans = Vec::new();
     for step in [1000, 500, 100, 10] {
         let round = |millis: Millis| Millis(millis.0 / step * step);
-        let (at, lasts) = (round(interval.at), round(interval.duration).max(Millis(1)).min(interval.duration));
+        let at = round(interval.at);
+        let lasts = round(interval.duration).max(Millis(1)).min(interval.duration);
         plans.push(changed(plan, |candidate| {
-            (candidate.faults[item].at, candidate.faults[item].duration) = (at, lasts)
+            candidate.faults[item].at = at;
+            candidate.faults[item].duration = lasts;
         }));
         plans.push(changed(plan, |candidate| candidate.faults[item].at = at));
         plans.push(changed(plan, |candidate| candidate.faults[item].duration = lasts));

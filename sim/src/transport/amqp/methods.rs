@@ -137,7 +137,9 @@ fn of_change(change: &RoutingChange) -> AMQPClass {
 }
 
 fn of_binding(binding: &Binding, binds: bool) -> AMQPClass {
-    let (source, routing_key, arguments) = (short(&binding.source), short(&binding.key), arguments(&binding.arguments));
+    let source = short(&binding.source);
+    let routing_key = short(&binding.key);
+    let arguments = arguments(&binding.arguments);
     match (&binding.target, binds) {
         (BindingTarget::Queue(name), true) => {
             method!(Queue queue::Bind { queue: short(name), exchange: source, routing_key, arguments, })

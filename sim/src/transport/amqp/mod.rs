@@ -45,7 +45,8 @@ pub(crate) struct Socket {
 impl Socket {
     /// Connects to `server` for the call `id`.
     pub async fn open(mut ctx: ClientContext, id: CallId, connect: Connect, server: &str) -> Option<Self> {
-        let (network, address) = (SimNetwork(Some(id.0)), address(server));
+        let network = SimNetwork(Some(id.0));
+        let address = address(server);
         // The client needs up to five times `heartbeat` to notice a dead server. With a slow disk, `stall_time` would make that
         // longer than the liveness bound. A shorter interval is safe there, because heartbeats do not wait for the disk.
         let heartbeat = match ctx.plan.mix.slow_disk_ms {
@@ -89,7 +90,8 @@ impl Socket {
         self.channels[usize::from(number)] = channel;
         self.queue(&AMQPFrame::Method(number, methods::of_request(number, &request)));
         if let Request::Publish { message, .. } = &request {
-            let (body_size, properties) = (message.body.len() as u64, message.properties.clone());
+            let body_size = message.body.len() as u64;
+            let properties = message.properties.clone();
             self.queue(&AMQPFrame::Header(
                 number,
                 AMQPContentHeader { class_id: basic::CLASS_ID, body_size, properties },
@@ -139,7 +141,8 @@ impl Socket {
     }
 
     fn beat(&mut self) -> Result<(), Hangup> {
-        let (now, interval) = (runtime::now(), Duration::from_secs(self.heartbeat.into()));
+        let now = runtime::now();
+        let interval = Duration::from_secs(self.heartbeat.into());
         self.beat_at = Some(now + interval / 2);
         self.queue(&AMQPFrame::Heartbeat);
         if now > self.silent_since + 2 * interval { Err(Hangup::Timeout) } else { Ok(()) }
@@ -191,7 +194,10 @@ impl Socket {
             (
                 AMQPFrame::Header(number, header),
                 Some((of, Response::Deliver { message, .. } | Response::Return(message), size @ None, _)),
-            ) if number == *of => (*size, message.properties) = (Some(header.body_size), header.properties),
+            ) if number == *of => {
+                *size = Some(header.body_size);
+                message.properties = header.properties;
+            }
             (AMQPFrame::Body(number, part), Some((of, _, Some(_), body))) if number == *of => body.extend(part),
             (frame, _) => return Err(format!("{frame:?} is unexpected")),
         }

@@ -138,7 +138,8 @@ fn translate(query: &Query, json: &Value) -> Decoded<Value> {
 /// Checks that the `ack` object of an inbox's page, which starts after the offset `after`, acks exactly its messages.
 pub(super) fn check_ack_object(page: &Value, after: u64, is_consumer: bool) -> Decoded<()> {
     let may_ack = is_consumer || matches!(text(&page["consumer"]), "none" | "");
-    let (ack, range) = (&page["ack"], &page["ack"]["ranges"][0]);
+    let ack = &page["ack"];
+    let range = &page["ack"]["ranges"][0];
     let Some(last) = items(&page["messages"]).last().filter(|_| may_ack).map(|it| &it["offset"]) else {
         return require(ack.is_null(), "only a reader that may ack gets an `ack` object", page);
     };
@@ -169,7 +170,8 @@ fn access(query: &AccessQuery, json: &Value) -> Decoded<Value> {
 }
 
 fn token(token: &Value) -> Decoded<Value> {
-    let (created_at, expires_at) = (instant(&token["created_at"])?, optional(&token["expires_at"], instant)?);
+    let created_at = instant(&token["created_at"])?;
+    let expires_at = optional(&token["expires_at"], instant)?;
     let id = hexadecimal(text(&token["id"]))?;
     Ok(merge(token.clone(), json!({ "id": id, "created_at": created_at, "expires_at": expires_at })))
 }

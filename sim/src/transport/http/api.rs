@@ -76,7 +76,10 @@ impl Api {
         credentials: Option<Credentials>,
         namespace: Option<Name>,
     ) -> Self {
-        let (suspects, silent, idle, cookie) = Default::default();
+        let suspects = Default::default();
+        let silent = Default::default();
+        let idle = Default::default();
+        let cookie = Default::default();
         Self { rng: ctx.fork().rng.into(), ctx, id, credentials, namespace, suspects, silent, idle, cookie }
     }
 
@@ -112,7 +115,8 @@ impl Api {
         let Ok(session) = self.attempt(&server, &route!("POST /v1/auth/session")).await else { return Ok(()) };
         let cookie = session.response.header("set-cookie").split(';').next().unwrap_or_default();
         *self.cookie.lock() = Some(cookie.to_owned());
-        let (read, secret) = (route!("GET /v1/auth/identity"), cookie.rsplit('=').next().unwrap_or_default());
+        let read = route!("GET /v1/auth/identity");
+        let secret = cookie.rsplit('=').next().unwrap_or_default();
         let misuse = match self.below(6) {
             0 => read.header("cookie", cookie).header("origin", "http://elsewhere"),
             1 => read.header("authorization", format!("Bearer {secret}")),
@@ -144,9 +148,11 @@ impl Api {
         Box::pin(async move {
             let until = runtime::now() + request.wait;
             let mut attempts = Attempts::new(&self.ctx.plan, request.wait);
-            let (mut server, mut has_timed_out) = (self.choose_server(), false);
+            let mut server = self.choose_server();
+            let mut has_timed_out = false;
             loop {
-                let (started, follows_unknown) = (runtime::now(), attempts.is_uncertain);
+                let started = runtime::now();
+                let follows_unknown = attempts.is_uncertain;
                 let (is_unknown, reason) = match self.attempt(&server, &request).await {
                     Ok(success) => return Ok(Success { follows_unknown, ..success }),
                     Err(Error::Problem(it)) if it.is_transient() => (false, it.to_string()),
@@ -210,7 +216,8 @@ impl Api {
 
     /// The addresses that have not failed since all last did.
     fn candidates(&self) -> Vec<String> {
-        let (mut addresses, mut suspects) = (self.ctx.addresses(), self.suspects.lock());
+        let mut addresses = self.ctx.addresses();
+        let mut suspects = self.suspects.lock();
         if addresses.iter().all(|address| suspects.contains(address)) {
             suspects.clear();
             // Asking a silent server again costs a whole timeout, so it skips a round.
@@ -339,7 +346,8 @@ impl Api {
 
 /// Checks a response's status and headers against the documentation, and returns its JSON unless it is an error.
 fn read_body(request: &Request, response: &Response) -> Result<Value, Error> {
-    let (status, json) = (response.status, serde_json::from_slice::<Value>(&response.body).unwrap_or_default());
+    let status = response.status;
+    let json = serde_json::from_slice::<Value>(&response.body).unwrap_or_default();
     let has_retry_after = response.header("retry-after").parse().is_ok_and(|seconds: u64| seconds > 0);
     require(has_retry_after == matches!(status, 429 | 503), "exactly 429 and 503 have Retry-After", &json)?;
     require(status != 401 || !response.header("www-authenticate").is_empty(), "a 401 has a challenge", &json)?;

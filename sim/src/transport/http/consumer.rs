@@ -58,13 +58,17 @@ pub(super) struct HttpConsumer {
 impl HttpConsumer {
     pub async fn open(api: Arc<Api>, protocol: Protocol, call: CallId, source: Source) -> Result<Self, Failure> {
         let (target, reader, first) = sources::open(&api, protocol, call, source).await?;
-        let ((output, received), (reading, stopped)) = (mpsc::unbounded_channel(), oneshot::channel());
+        let (output, received) = mpsc::unbounded_channel();
+        let (reading, stopped) = oneshot::channel();
         first.into_iter().for_each(|item| drop(output.send(item)));
         let demand = Arc::new(Notify::new());
         let task = futures::future::select(stopped, Box::pin(read(api.clone(), reader, demand.clone(), output)));
         runtime::spawn(async { drop(task.await) });
-        let (received, reading) = (received.into(), Some(reading).into());
-        let (delivered, revisions, listed) = Default::default();
+        let received = received.into();
+        let reading = Some(reading).into();
+        let delivered = Default::default();
+        let revisions = Default::default();
+        let listed = Default::default();
         Ok(Self { api, protocol, target, received, demand, reading, delivered, revisions, listed })
     }
 
@@ -87,7 +91,8 @@ impl HttpConsumer {
         let request = match &self.target {
             _ if closing == Closing::Abrupt => return Ok(Reply::Unconfirmed),
             Target::Inbox { client, registration, epoch, socket: None } => {
-                let (consumer, delivered) = (format!("{}:{}", registration.0, epoch.0), self.delivered.load(Relaxed));
+                let consumer = format!("{}:{}", registration.0, epoch.0);
+                let delivered = self.delivered.load(Relaxed);
                 route!("DELETE /v1/clients/{name}/inbox/consumer", client)
                     .query(json!({ "consumer": consumer, "delivered": self.api.maybe(delivered) }))
             }

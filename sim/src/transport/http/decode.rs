@@ -127,7 +127,8 @@ pub(super) fn payload(message: &Value, field: &str) -> Decoded<Bytes> {
 }
 
 pub(super) fn message(message: &Value) -> Decoded<Delivery> {
-    let (headers, payload) = (&message["headers"], payload(message, "payload")?);
+    let headers = &message["headers"];
+    let payload = payload(message, "payload")?;
     require(message["key"] == headers["message-key"], "`key` is the header `message-key`", message)?;
     require(message["group"] == headers["message-group"], "`group` is the header `message-group`", message)?;
     let is_json = text(&headers["content-type"]).contains("json");
@@ -147,7 +148,8 @@ pub(super) fn message(message: &Value) -> Decoded<Delivery> {
 /// The histories that give a message its counts.
 fn history(message: &Value) -> Decoded<Value> {
     let earlier = |field| Ok::<_, Failure>(parse::<std::num::NonZeroU32>(&message[field])?.get() - 1);
-    let (deliveries, attempts) = (earlier("delivery_count")?, earlier("attempt")?);
+    let deliveries = earlier("delivery_count")?;
+    let attempts = earlier("attempt")?;
     let dead_letter = optional(&message["dead_letter"], |it| {
         Ok(merge(it.clone(), json!({ "origin": address(&it["origin"]), "at": instant(&it["at"])? })))
     })?;

@@ -90,7 +90,8 @@ async fn read(api: &Api, events: &mut Events) -> Result<Option<Event>, Failure> 
 
 /// Reads a server's event log, and returns the status that follows it.
 pub(super) async fn status(api: &Api) -> Result<Value, Failure> {
-    let (mut last, mut has_resumed) = (0, false);
+    let mut last = 0;
+    let mut has_resumed = false;
     loop {
         let request = match route!("GET /v1/events") {
             request if api.chance(0.5) => request.header("Last-Event-ID", last.to_string()),

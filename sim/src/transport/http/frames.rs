@@ -33,7 +33,8 @@ pub(super) struct Frames(mpsc::UnboundedSender<(Value, Responder)>);
 
 impl Frames {
     pub fn start(api: Arc<Api>, socket: WebSocket) -> (Self, Pushed) {
-        let ((frames, requests), (push, pushed)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let (frames, requests) = mpsc::unbounded_channel();
+        let (push, pushed) = mpsc::unbounded_channel();
         let mut driver = Driver { api, socket, push, pending: VecDeque::new(), answered: 0 };
         runtime::spawn(async move {
             if let Err(failure) = driver.run(requests).await {
@@ -68,7 +69,8 @@ struct Driver {
 impl Driver {
     async fn run(&mut self, mut requests: mpsc::UnboundedReceiver<(Value, Responder)>) -> Result<(), Failure> {
         let round_trip = self.api.ctx.plan.round_trip();
-        let (mut deadline, mut has_pinged) = (runtime::now() + round_trip, false);
+        let mut deadline = runtime::now() + round_trip;
+        let mut has_pinged = false;
         loop {
             tokio::select! {
                 biased;
@@ -78,7 +80,8 @@ impl Driver {
                         (OpCode::Control(Control::Ping | Control::Pong), _) => {}
                         (_, payload) => self.handle(serde_json::from_slice(&payload).unwrap_or_default()).await?,
                     }
-                    (deadline, has_pinged) = (runtime::now() + self.api.poll_wait(), false);
+                    deadline = runtime::now() + self.api.poll_wait();
+                    has_pinged = false;
                 }
                 Some((mut frame, responder)) = requests.recv() => {
                     frame["id"] = json!(self.answered + self.pending.len());
@@ -91,7 +94,8 @@ impl Driver {
                         return Err(Failure::Unknown("the server did not answer a ping".to_owned()));
                     }
                     self.socket.send(OpCode::Control(Control::Ping), &[]);
-                    (deadline, has_pinged) = (runtime::now() + round_trip, true);
+                    deadline = runtime::now() + round_trip;
+                    has_pinged = true;
                 }
             }
         }

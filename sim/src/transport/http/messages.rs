@@ -20,8 +20,12 @@ const JSON: &str = "application/json";
 pub(super) fn restrict(message: &mut Message) -> Option<()> {
     let label = Label::of(&message.payload)?;
     let Message { headers, payload, options, idempotency_key, qos } = message;
-    (*qos, options.deadline, options.last_value, options.packet_id) = (None, None, None, None);
-    (options.ttl_ms, options.delay_ms) = (options.ttl_ms.min(i64::MAX as u64), options.delay_ms.min(i64::MAX as u64));
+    *qos = None;
+    options.deadline = None;
+    options.last_value = None;
+    options.packet_id = None;
+    options.ttl_ms = options.ttl_ms.min(i64::MAX as u64);
+    options.delay_ms = options.delay_ms.min(i64::MAX as u64);
     let mut unique: BTreeMap<_, _> = headers.drain(..).collect();
     // Other protocols treat all payloads alike, so JSON and binary ones are made here.
     if idempotency_key.is_none() && payload.len() < 1024 && !unique.keys().any(|name| name.starts_with("mqtt-")) {
@@ -40,7 +44,8 @@ pub(super) fn restrict(message: &mut Message) -> Option<()> {
 }
 
 pub(super) fn remove_key(message: &mut Message) {
-    (message.idempotency_key, message.options.idempotency_key) = (None, None);
+    message.idempotency_key = None;
+    message.options.idempotency_key = None;
 }
 
 /// The headers of a message, by the way in which a request states them.

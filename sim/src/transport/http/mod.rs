@@ -91,7 +91,8 @@ pub(super) fn restrict(protocol: Protocol, mut action: Action) -> Option<Action>
         }
         Action::Consume(Source::Queue { prefetch, auto_extend, is_worker, .. }) => {
             *prefetch = (*prefetch).clamp(1, limits::HTTP_INBOX_MESSAGES_MAX as u32);
-            (*auto_extend, *is_worker) = (false, false);
+            *auto_extend = false;
+            *is_worker = false;
         }
         Action::Settle { settle, .. } => restrict_settlement(settle)?,
         Action::SetPassword { .. } | Action::CreateToken { .. } | Action::Status | Action::Backup => {}
@@ -144,7 +145,9 @@ fn restrict_to_legacy(action: &mut Action) -> Option<()> {
             messages.truncate(1);
             let message = &mut messages[0];
             messages::restrict(message)?;
-            (message.headers, message.options, message.idempotency_key) = Default::default();
+            message.headers = Default::default();
+            message.options = Default::default();
+            message.idempotency_key = Default::default();
             Some(())
         }
         _ => None,
@@ -196,7 +199,9 @@ impl Client {
     }
 
     async fn execute(self: Arc<Self>, id: CallId, action: Action) -> Outcome {
-        let (api, protocol, is_legacy) = (&self.api, self.protocol, self.protocol == Protocol::LegacyHttp);
+        let api = &self.api;
+        let protocol = self.protocol;
+        let is_legacy = self.protocol == Protocol::LegacyHttp;
         match action {
             Action::Operate(Operation::Register { name, server }) if is_legacy => {
                 legacy::register(api, &name, &server).await

@@ -314,7 +314,8 @@ pub(super) async fn operate(api: &Api, operation: &Operation) -> Outcome {
         }
         result => result?,
     };
-    let (json, is_created) = (&success.json, success.response.status == 201);
+    let json = &success.json;
+    let is_created = success.response.status == 201;
     let rejected = |code| Err(Failure::Rejected(Known::partly(code)));
     require(json.get("created").is_none_or(|it| *it == is_created), "`created` agrees with the status", json)?;
     Ok(Reply::Operated(Known::partly(match operation {
@@ -352,7 +353,8 @@ pub(super) async fn create_token(api: &Api, user: &Name, description: &str, expi
         Some(Credentials::Password { user, .. }) => restante_proto::security::auth::split_login_name(user).1,
         _ => "",
     };
-    let (named, expires_at) = (api.unless(caller, user.as_str()), json!(expires_at.map(|at| at.to_string())));
+    let named = api.unless(caller, user.as_str());
+    let expires_at = json!(expires_at.map(|at| at.to_string()));
     let body = json!({ "user": named, "description": api.unless("", description), "expires_at": expires_at });
     let json = api.send(route!("POST /v1/tokens").body(body)).await?.json;
     require(json["user"] == user.as_str() && json["expires_at"] == expires_at, "a token is as requested", &json)?;

@@ -74,7 +74,8 @@ impl Problem {
     /// Checks that the status, the code and the outcome agree.
     pub fn parse(json: Value) -> Result<Self, Failure> {
         let problem = Self { json, follows_unknown: false };
-        let (status, code) = (problem.status(), problem.code());
+        let status = problem.status();
+        let code = problem.code();
         let listed = STATUSES.iter().filter(|(_, codes)| codes.split(' ').any(|it| it == code));
         let is_listed = listed.map(|(listed, _)| *listed == status).max();
         let default = if code.starts_with("too_many") { 429 } else { 409 };

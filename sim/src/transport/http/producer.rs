@@ -39,7 +39,8 @@ impl Producer {
         let json = api.send(route!("POST /v1/producers").body(body).retry(retry)).await?.json;
         require(json["client"] == name.as_str() && json["next"] == 1, "a new producer starts at 1", &json)?;
         let (commands, queue) = mpsc::unbounded_channel();
-        let (awaited, has_awaited) = Default::default();
+        let awaited = Default::default();
+        let has_awaited = Default::default();
         let task = Task { id: parse(&json["producer"])?, confirms: api.chance(0.5), api, awaited, has_awaited };
         runtime::spawn(task.run(queue));
         Ok(Self(commands))
@@ -126,7 +127,8 @@ impl Task {
             .query(sending::receipt_parameter(&self.api, message))
             .retry(Retry::Idempotent);
         let request = messages::either(&self.api, request, None, to, message);
-        let (started, sent) = (runtime::now(), self.put(sequence, to, request.clone(), false).await);
+        let started = runtime::now();
+        let sent = self.put(sequence, to, request.clone(), false).await;
         match &sent {
             Ok(_) => *next = Some(sequence + 1),
             Err(Failure::Unknown(_)) => *next = None,
@@ -155,9 +157,11 @@ impl Task {
         outcomes: &mut Vec<Sent>,
     ) -> Result<(), Failure> {
         let parts = Vec::from_iter(messages.iter().map(|message| messages::json(&self.api, to, message)));
-        let (deadline, mut follows_unknown) = (runtime::now() + self.api.ctx.plan.liveness_bound() * 5 / 4, false);
+        let deadline = runtime::now() + self.api.ctx.plan.liveness_bound() * 5 / 4;
+        let mut follows_unknown = false;
         while outcomes.len() < messages.len() {
-            let (first, rest) = (next.take().ok_or_else(closed)?, &parts[outcomes.len()..]);
+            let first = next.take().ok_or_else(closed)?;
+            let rest = &parts[outcomes.len()..];
             let request = route!("PUT /v1/producers/{producer}/{sequence}/batch", self.id, first)
                 .query(json!({ "confirmed": first - 1 }))
                 .body(json!({ "messages": rest }));
@@ -173,7 +177,8 @@ impl Task {
             follows_unknown |= success.follows_unknown;
             let answers = items(&success.json["outcomes"]);
             require(answers.len() == rest.len(), "a batch has an outcome for each message", &success.json)?;
-            let (mut consumed, mut stop) = (0, None);
+            let mut consumed = 0;
+            let mut stop = None;
             for answer in answers {
                 outcomes.push(match answer.get("problem").cloned().map(Problem::parse).transpose()? {
                     Some(problem) if problem.outcome() == "rejected" => problem.rejection(Some(to)),
@@ -220,7 +225,8 @@ impl Task {
                 let is_own = ack.json["producer"] == self.id && ack.json["sequence"] == sequence;
                 require(is_own, "a publish ack names its message", &ack.json)?;
                 // Here `duplicate` is about the sequence, which a retry repeats. These messages have no idempotency key.
-                let (is_repeat, mut json) = (ack.json["duplicate"] == true, ack.json);
+                let is_repeat = ack.json["duplicate"] == true;
+                let mut json = ack.json;
                 require(!is_repeat || may_repeat || ack.follows_unknown, "only a retry is a duplicate", &json)?;
                 json["duplicate"] = false.into();
                 decode::publish_ack(&json)
@@ -245,7 +251,8 @@ impl Task {
     /// Journals delivery receipts until the producer is closed.
     async fn collect_receipts(&self) -> Decoded<()> {
         self.has_awaited.notified().await;
-        let (api, mut collected) = (&self.api, 0);
+        let api = &self.api;
+        let mut collected = 0;
         loop {
             let request = route!("GET /v1/producers/{producer}/receipts", self.id).wait(api.poll_wait());
             let json = match api.poll(request.query(json!({ "collected": api.unless(0, collected) }))).await {

@@ -24,7 +24,10 @@ pub(super) fn restrict(query: &mut Query) -> Option<()> {
     use Query::*;
     let max = limits::QUERY_RESULTS_MAX as u32;
     match query {
-        Subscriptions { of: Address::Inbox(_), after, limit } => (*after, *limit) = (None, max),
+        Subscriptions { of: Address::Inbox(_), after, limit } => {
+            *after = None;
+            *limit = max;
+        }
         History { points, .. } => *points = (*points).clamp(1, POINTS_MAX),
         Jobs(search) => search.limit = search.limit.min(max),
         Queues { limit, .. }

@@ -53,8 +53,11 @@ impl QueueSocket {
             .query(json!({ "confirms_stops": (api.ctx.plan.mix.deploys > 0).then_some(false) }))
             .retry(Retry::Never);
         let request = HANDSHAKE.into_iter().fold(request, |request, (name, value)| request.header(name, value));
-        let ((frames, requests), (push, pushed)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
-        let (pending, server, may_have_attached) = Default::default();
+        let (frames, requests) = mpsc::unbounded_channel();
+        let (push, pushed) = mpsc::unbounded_channel();
+        let pending = Default::default();
+        let server = Default::default();
+        let may_have_attached = Default::default();
         let mut driver =
             Driver { api, request, server, connections: 0, may_have_attached, push, last_tag: 0, pending, last_id: 0 };
         let (socket, consumer) = driver.attach().await?;
@@ -169,7 +172,8 @@ impl Driver {
         requests: &mut mpsc::UnboundedReceiver<(Value, Responder)>,
     ) -> Result<(), Failure> {
         let round_trip = self.api.ctx.plan.round_trip();
-        let (mut deadline, mut has_pinged) = (runtime::now() + round_trip, false);
+        let mut deadline = runtime::now() + round_trip;
+        let mut has_pinged = false;
         loop {
             tokio::select! {
                 biased;
@@ -184,14 +188,16 @@ impl Driver {
                     if opcode != OpCode::Control(Control::Ping) && !self.handle(frame)? {
                         return Ok(());
                     }
-                    (deadline, has_pinged) = (runtime::now() + self.api.poll_wait(), false);
+                    deadline = runtime::now() + self.api.poll_wait();
+                    has_pinged = false;
                 }
                 () = runtime::sleep_until(deadline) => {
                     if has_pinged {
                         return Err(Failure::Unknown("the server did not answer a ping".to_owned()));
                     }
                     self.send(socket, json!({ "type": "ping" }));
-                    (deadline, has_pinged) = (runtime::now() + round_trip, true);
+                    deadline = runtime::now() + round_trip;
+                    has_pinged = true;
                 }
             }
         }

@@ -56,7 +56,11 @@ impl Request {
         });
         let line = segments.collect::<Vec<_>>().join("/");
         let retry = if route.starts_with("GET") { Retry::Freely } else { Retry::Never };
-        let (query, headers, json, raw, wait) = Default::default();
+        let query = Default::default();
+        let headers = Default::default();
+        let json = Default::default();
+        let raw = Default::default();
+        let wait = Default::default();
         Self { route, line, query, headers, json, raw, retry, wait, silence: None }
     }
 

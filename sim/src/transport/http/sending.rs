@@ -29,7 +29,8 @@ fn is_batch(messages: &[Message]) -> bool {
 }
 
 pub(super) fn restrict(from: &Name, messages: &mut [Message]) {
-    let (key, is_batch) = (request_key(messages).map(str::to_owned), is_batch(messages));
+    let key = request_key(messages).map(str::to_owned);
+    let is_batch = is_batch(messages);
     for (index, message) in messages.iter_mut().enumerate() {
         message.options.receipt &= !is_batch && key.is_none() && from.as_str() != ANONYMOUS;
         if is_batch {
@@ -66,11 +67,13 @@ pub(super) async fn send(
     to: &Recipients,
     messages: &[Message],
 ) -> Outcome {
-    let (from, message) = (api.unless(ANONYMOUS, from.as_str()), &messages[0]);
+    let from = api.unless(ANONYMOUS, from.as_str());
+    let message = &messages[0];
     if is_batch(messages) {
         return send_batch(api, from, to, messages).await;
     }
-    let (key, receipt) = (request_key(messages), message.options.receipt);
+    let key = request_key(messages);
+    let receipt = message.options.receipt;
     let mut result = None;
     if let Some(socket) = socket {
         let fields = json!({ "idempotency_key": key, "receipt": api.unless(false, receipt) });
@@ -101,7 +104,8 @@ async fn send_batch(api: &Api, from: Option<&str>, to: &Recipients, messages: &[
     let parts: Vec<_> = messages.iter().map(|message| messages::json(api, to, message)).collect();
     let request = route!("POST /v1/messages/batch").body(json!({ "from": from, "messages": parts }));
     let success = api.send(with_key(api, request, request_key(messages))).await?;
-    let (json, follows_unknown) = (&success.json, success.follows_unknown);
+    let json = &success.json;
+    let follows_unknown = success.follows_unknown;
     let accepted = items(&json["outcomes"]).iter().filter(|outcome| outcome["problem"].is_null()).count();
     let is_complete = items(&json["outcomes"]).len() == messages.len() && json["accepted"] == accepted;
     require(is_complete, "a batch has an outcome for each message", json)?;
@@ -113,7 +117,8 @@ async fn send_batch(api: &Api, from: Option<&str>, to: &Recipients, messages: &[
 }
 
 pub(super) async fn request(api: &Api, from: &Name, to: Address, message: &Message, timeout: Duration) -> Outcome {
-    let (from, to) = (api.unless(ANONYMOUS, from.as_str()), to.into());
+    let from = api.unless(ANONYMOUS, from.as_str());
+    let to = to.into();
     let mut request = messages::either(api, route!("POST /v1/requests").wait(timeout), from, &to, message);
     request.query.remove("mandatory");
     match api.send(request).await {

@@ -79,7 +79,8 @@ pub(super) async fn open(api: &Arc<Api>, protocol: Protocol, call: CallId, sourc
 async fn open_inbox(api: &Api, protocol: Protocol, call: CallId, client: Name, prefetch: u32) -> Opened {
     let attached = attach(api, call, &client, prefetch).await?;
     require(attached["prefetch"] == prefetch, "a consumer has the requested prefetch", &attached)?;
-    let (registration, epoch): (Id, Epoch) = (parse(&attached["registration"])?, parse(&attached["epoch"])?);
+    let registration: Id = parse(&attached["registration"])?;
+    let epoch: Epoch = parse(&attached["epoch"])?;
     let after = json!({ "after": api.maybe(&attached["acked"]) });
     let consumer = merge(json!({ "consumer": format!("{}:{}", registration.0, epoch.0) }), after.clone());
     let reader = match protocol {
@@ -99,7 +100,8 @@ async fn open_inbox(api: &Api, protocol: Protocol, call: CallId, client: Name, p
 /// Attaches, and starts again if another consumer or registration comes between the read and the change. Only one of
 /// many rivals wins each round, so it reports the rejection of its second attempt.
 async fn attach(api: &Api, call: CallId, client: &Name, prefetch: u32) -> Result<Value, Failure> {
-    let (mut request_id, mut has_lost) = (u128::from(call.0) << 32, false);
+    let mut request_id = u128::from(call.0) << 32;
+    let mut has_lost = false;
     loop {
         request_id += 1;
         let body = json!({ "prefetch": api.unless(limits::PREFETCH_DEFAULT, prefetch) });
@@ -123,7 +125,8 @@ async fn open_socket(api: &Arc<Api>, client: Name, prefetch: u32) -> Opened {
     let upgraded = api.send(frames::handshake(&client).query(query).retry(Retry::Never)).await?;
     let (socket, mut pushed) = Frames::start(api.clone(), WebSocket::new(upgraded.into_stream()?));
     let inbox = pushed.recv().await.ok_or_else(closed)??;
-    let (registration, epoch) = (parse(&inbox["registration"])?, parse(&inbox["epoch"])?);
+    let registration = parse(&inbox["registration"])?;
+    let epoch = parse(&inbox["epoch"])?;
     let target = Target::Inbox { client, registration, epoch, socket: Some(socket) };
     Ok((target, Reader::InboxSocket(pushed, registration, epoch), Vec::new()))
 }
@@ -131,7 +134,8 @@ async fn open_socket(api: &Arc<Api>, client: Name, prefetch: u32) -> Opened {
 async fn open_cursor(api: &Api, topic: Name, name: Name, start: &Start) -> Opened {
     let open = route!("POST /v1/topics/{topic}/cursors/{cursor}/open", topic, name).body(place(start, api.chance(0.5)));
     let opened = api.send(open).await?.json;
-    let (epoch, committed) = (parse(&opened["epoch"])?, bookmark(&opened["bookmark"])?.after);
+    let epoch = parse(&opened["epoch"])?;
+    let committed = bookmark(&opened["bookmark"])?.after;
     require(opened["committed"] == committed.0, "`committed` agrees with the bookmark", &opened)?;
     // Without a bookmark, a read starts at the committed position. With stale handles, other clients commit under this epoch.
     let is_shared = api.ctx.plan.has(Feature::StaleHandles);
@@ -205,7 +209,8 @@ fn inbox_page(request: &mut Request, page: &Value) -> Decoded<Vec<Received>> {
 
 /// Translates a page, and moves `request` past it.
 fn topic_page(request: &mut Request, page: &Value, epoch: Option<Epoch>) -> Decoded<Vec<Received>> {
-    let (next, missed) = (bookmark(&page["bookmark"])?, parse(&page["missed"])?);
+    let next = bookmark(&page["bookmark"])?;
+    let missed = parse(&page["missed"])?;
     require(page["up_to"] == next.after.0, "`up_to` agrees with the bookmark", page)?;
     request.query.insert("bookmark".to_owned(), page["bookmark"].clone());
     let messages = each(&page["messages"], |it| at_offset(next.log, epoch, decode::message(it)?))?;

@@ -23,7 +23,8 @@ pub(super) fn unique_parameters(api: &Api, job: &JobTarget) -> Value {
 
 /// The destination and the relations in a JSON message.
 pub(super) fn target_fields(api: &Api, job: &JobTarget) -> Value {
-    let (unique, default) = (unique_parameters(api, job), Wait::default());
+    let unique = unique_parameters(api, job);
+    let default = Wait::default();
     let wait = job.wait.clone().map(|Wait { depends_on, expects, timeout_ms, on_failure, is_barrier }| {
         compact(json!({
             "depends_on": api.unless(default.depends_on, depends_on),
@@ -85,7 +86,8 @@ pub(super) fn details(json: &Value) -> Decoded<Value> {
     let last = items(&json["history"]).last().cloned().unwrap_or_default();
     require(json["worker"] == last["worker"], "`worker` is that of the last attempt", json)?;
     let attempt = |it: &Value| {
-        let (started_at, ended_at) = (instant(&it["started_at"])?, optional(&it["ended_at"], instant)?);
+        let started_at = instant(&it["started_at"])?;
+        let ended_at = optional(&it["ended_at"], instant)?;
         Ok(merge(it.clone(), json!({ "started_at": started_at, "ended_at": ended_at })))
     };
     let decoded = json!({

@@ -140,7 +140,8 @@ async fn read(
 /// Returns the frame after the first of a socket that has not attached. Such a socket must not be able to ack for the
 /// inbox's HTTP consumer, which it tries with an ack that covers no message.
 async fn watch(mut socket: WebSocket) -> io::Result<Value> {
-    let (inbox, second) = (next_frame(&mut socket).await?, next_frame(&mut socket).await?);
+    let inbox = next_frame(&mut socket).await?;
+    let second = next_frame(&mut socket).await?;
     if inbox["consumer"] != "http" || second["type"] != "message" {
         return Ok(second);
     }

@@ -76,7 +76,8 @@ impl LibraryConsumer {
             Source::Queue { queue, prefetch, lease_ms, auto_extend, label, .. } => {
                 let mut options = ConsumeOptions::default().prefetch(prefetch).auto_extend(auto_extend);
                 if let Some(name) = any_client(ctx, &mut rng).filter(|_| rng.random()) {
-                    (options, sender) = (options.sender(name.as_str()), name);
+                    options = options.sender(name.as_str());
+                    sender = name;
                 }
                 let options = lease_ms.map(Duration::from_millis).into_iter().fold(options, ConsumeOptions::lease);
                 let options = label.name.into_iter().fold(options, ConsumeOptions::name);
@@ -90,8 +91,14 @@ impl LibraryConsumer {
             }
             Source::Presence => Handle::Presence(client.presence()),
         };
-        let (takes_batches, waker) = (!ctx.plan.has(Feature::SlowConsumers) && rng.random(), Waker::noop().clone());
-        let ((batch, deliveries, jobs, slots, holds), adapts) = (Default::default(), ctx.plan.has(Feature::Workers));
+        let takes_batches = !ctx.plan.has(Feature::SlowConsumers) && rng.random();
+        let waker = Waker::noop().clone();
+        let batch = Default::default();
+        let deliveries = Default::default();
+        let jobs = Default::default();
+        let slots = Default::default();
+        let holds = Default::default();
+        let adapts = ctx.plan.has(Feature::Workers);
         Ok(Self { handle, source, sender, rng, takes_batches, batch, deliveries, jobs, slots, adapts, holds, waker })
     }
 
@@ -114,7 +121,8 @@ impl LibraryConsumer {
             Handle::Inbox(inbox) if self.takes_batches => {
                 if self.batch.1.is_empty() {
                     let batch = ready!(pin!(inbox.next_batch(4)).poll(task)).ok_or(Error::Closed)??;
-                    (self.batch.1, self.batch.0) = (batch.to_vec().into(), Some(batch));
+                    self.batch.1 = batch.to_vec().into();
+                    self.batch.0 = Some(batch);
                 }
                 (inbox.registration(), self.batch.1.pop_front().expect("a batch is not empty"))
             }

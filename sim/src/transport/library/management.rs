@@ -125,8 +125,8 @@ fn strs<T: std::ops::Deref<Target = str>>(items: &[T]) -> Vec<&str> {
 async fn change_access(client: &Client, change: AccessChange) -> Result<(), Error> {
     use AccessChange::*;
 
-    let (access, texts) =
-        (client.access(), |list: Vec<Permission>| Vec::from_iter(list.iter().map(Permission::to_string)));
+    let access = client.access();
+    let texts = |list: Vec<Permission>| Vec::from_iter(list.iter().map(Permission::to_string));
     match change {
         CreateUser { user, roles } => access.create_user(&user, &strs(&roles)).await,
         UpdateUser { user, roles: Some(change), disabled: None } => match change {

@@ -36,7 +36,9 @@ use crate::scenario::ClientContext;
 /// See [`super::restrict`].
 pub(super) fn restrict(mut action: Action) -> Option<Action> {
     fn strip(message: &mut Message) {
-        (message.qos, message.options.deadline, message.options.last_value) = (None, None, None);
+        message.qos = None;
+        message.options.deadline = None;
+        message.options.last_value = None;
     }
 
     match &mut action {
@@ -57,7 +59,8 @@ pub(super) fn restrict(mut action: Action) -> Option<Action> {
         }
         // The host and the pid belong to the client's settings.
         Action::Consume(Source::Queue { label, auto_extend, is_worker, .. }) => {
-            (label.host, label.pid) = (None, None);
+            label.host = None;
+            label.pid = None;
             *auto_extend |= *is_worker;
         }
         // A consumer returns only what the application has not taken.
@@ -71,7 +74,9 @@ pub(super) fn restrict(mut action: Action) -> Option<Action> {
 pub(super) async fn connect(mut ctx: ClientContext, id: CallId, login: Connect) -> Connected {
     let starting = runtime::timeout(ctx.plan.liveness_bound() + ctx.plan.round_trip(), start::start(&mut ctx, login));
     let client = starting.await.map_err(|_| Failure::Unavailable("no server accepts the client".to_owned()))??;
-    let (producers, consumers, requesters) = Default::default();
+    let producers = Default::default();
+    let consumers = Default::default();
+    let requesters = Default::default();
     let handles = Mutex::new(Some(Handles { client, producers, consumers, requesters }));
     Ok((
         Arc::new(Library { id, rng: Mutex::new(ctx.fork().rng), ctx, handles, backup: Default::default() }),
@@ -226,7 +231,8 @@ impl Library {
     /// Downloads a backup, sometimes slowly. With churn, some are abandoned.
     async fn backup(&self, client: &Client) -> Result<Reply, BackupError> {
         let _only = self.backup.lock().await;
-        let (mut backup, mut bytes) = (client.admin().backup().await?, Vec::new());
+        let mut backup = client.admin().backup().await?;
+        let mut bytes = Vec::new();
         while let Some(part) = backup.next().await? {
             if self.ctx.plan.has(Feature::Churn) && self.chance(0.15) {
                 return Ok(Reply::Unconfirmed);

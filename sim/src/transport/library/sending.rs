@@ -43,7 +43,8 @@ impl Library {
                 queued.map_err(failure)?.await.map_or_else(|it| it.outcomes, |acks| acks.into_iter().map(Ok).collect());
             return Ok(Reply::Sent(outcomes.into_iter().map(|outcome| sent(outcome.map_err(Error::Send))).collect()));
         }
-        let (mut queued, mut outcomes) = (Vec::new(), Vec::new());
+        let mut queued = Vec::new();
+        let mut outcomes = Vec::new();
         for message in messages {
             queued.push(self.queue(&producer, to.clone(), message).await);
         }
@@ -58,7 +59,8 @@ impl Library {
         let built = translate::message(message);
         if let Some(label) = Label::of(&message.payload).filter(|_| message.options.receipt) {
             let tracked = producer.send_with_receipt(to, built).await?;
-            let (journal, process) = (self.ctx.journal.clone(), self.ctx.process.clone());
+            let journal = self.ctx.journal.clone();
+            let process = self.ctx.process.clone();
             runtime::spawn(async move {
                 tracked.receipt.await.map(|it| journal.write(&process, Observation::Receipt(label, it)))
             });

@@ -31,8 +31,10 @@ pub(crate) fn client_settings(plan: &Plan, login: Connect) -> ClientSettings {
 }
 
 pub(super) async fn start(ctx: &mut ClientContext, login: Connect) -> Result<Client, Failure> {
-    let (mut settings, mut host) = (draw_settings(ctx, login), ctx.host.clone());
-    let (plan, rng) = (&ctx.plan, &mut ctx.rng);
+    let mut settings = draw_settings(ctx, login);
+    let mut host = ctx.host.clone();
+    let plan = &ctx.plan;
+    let rng = &mut ctx.rng;
     // A client that knows few servers has no address left if those are removed or move while it is away.
     let servers_stay =
         plan.mix.port_change == 0 && !plan.faults.iter().any(|it| matches!(it.fault, Fault::Membership(_)));
@@ -40,7 +42,8 @@ pub(super) async fn start(ctx: &mut ClientContext, login: Connect) -> Result<Cli
     settings.servers.rotate_left(turn);
     if plan.mix.balancer > 0 {
         let balancer = Balancer { network: host.network, servers: plan.server_hosts(), turn: turn.into() };
-        (host, settings.servers) = (Host { network: Arc::new(balancer), ..host }, vec![BALANCER.to_owned()]);
+        host = Host { network: Arc::new(balancer), ..host };
+        settings.servers = vec![BALANCER.to_owned()];
     } else if ctx.stages.current() == Stage::Faults && servers_stay && rng.random() {
         let partial = ClientSettings { servers: settings.servers[..1].to_vec(), ..settings.clone() };
         if let Ok(Ok(client)) = runtime::timeout(plan.round_trip(), Client::start(partial, host.clone())).await {
@@ -57,7 +60,8 @@ pub(super) async fn start(ctx: &mut ClientContext, login: Connect) -> Result<Cli
 }
 
 fn draw_settings(ctx: &mut ClientContext, login: Connect) -> ClientSettings {
-    let (plan, rng) = (&ctx.plan, &mut ctx.rng);
+    let plan = &ctx.plan;
+    let rng = &mut ctx.rng;
     let mut settings = client_settings(plan, login.clone());
     settings.timeout = settings.timeout.max(plan.round_trip());
     if let Some(auth::Credentials::Token(token)) = login.credentials.filter(|_| rng.random_bool(0.3)) {

@@ -95,10 +95,12 @@ impl Driver {
     async fn find_server(&mut self, connect: &v5::Connect, is_bridge: bool) -> Result<(Socket, v5::Connack), Failure> {
         let round_trip = self.ctx.plan.round_trip();
         let started = runtime::now();
-        let (mut attempts, mut is_refused) = (Attempts::new(&self.ctx.plan, Duration::ZERO), false);
+        let mut attempts = Attempts::new(&self.ctx.plan, Duration::ZERO);
+        let mut is_refused = false;
         let mut is_slow = false;
         while !self.commands.is_closed() && !is_refused {
-            let (mut sent, mut timeouts) = (0, 0);
+            let mut sent = 0;
+            let mut timeouts = 0;
             let mut addresses = self.ctx.addresses();
             addresses.shuffle(&mut self.ctx.rng);
             // MQTT 3 has no code for a quota. If every server closes the socket, the application decides what to do.
@@ -123,7 +125,8 @@ impl Driver {
                         runtime::probe(runtime::Probe::MqttPingFoundConnectLost);
                     }
                 }
-                (sent, timeouts) = (sent + 1, timeouts + u32::from(answer.is_err()));
+                sent += 1;
+                timeouts += u32::from(answer.is_err());
                 match answer.unwrap_or(Err(Hangup::Timeout)) {
                     Ok(Packet::Connack(connack)) if connack.reason_code as u8 == 0 => return Ok((socket, connack)),
                     Ok(Packet::Connack(connack)) => {
@@ -147,7 +150,9 @@ impl Driver {
         let round_trip = self.ctx.plan.round_trip();
         let interval = keep_alive.unwrap_or(Wire::PING_INTERVAL_MAX).min(Wire::PING_INTERVAL_MAX);
         let drop_chance = if self.ctx.plan.has(Feature::Churn) && self.ctx.rng.random() { 0.06 } else { 0.0 };
-        let (mut ping_at, mut pong_by, mut answer_by) = (runtime::now() + interval, None, None);
+        let mut ping_at = runtime::now() + interval;
+        let mut pong_by = None;
+        let mut answer_by = None;
         loop {
             self.exchanges.advance();
             for packet in std::mem::take(&mut self.exchanges.output) {

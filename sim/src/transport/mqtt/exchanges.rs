@@ -49,7 +49,8 @@ impl Exchanges {
     pub fn resume(&mut self) {
         for (_, request) in &mut self.unanswered {
             if let Packet::Publish(publish) = &mut request.packet {
-                (publish.dup, request.resends) = (true, request.resends + 1);
+                publish.dup = true;
+                request.resends += 1;
             }
             self.output.push(request.packet.clone());
         }
@@ -65,7 +66,9 @@ impl Exchanges {
             let _ = responder.send(Err(Failure::Unknown("the connection ended before the answer".to_owned())));
         }
         self.unanswered.retain(|(_, it)| matches!(it.packet, Packet::Publish(_)) && it.resends < RESENDS_MAX);
-        (self.output, self.waiting, self.arrived) = Default::default();
+        self.output = Default::default();
+        self.waiting = Default::default();
+        self.arrived = Default::default();
     }
 
     /// Whether the server owes an answer.
@@ -150,7 +153,8 @@ impl Exchanges {
 
     /// Handles a PUBLISH. Returns it for the application, unless that has already accepted it at QoS 2.
     pub fn on_publish(&mut self, publish: v5::Publish) -> Option<Received> {
-        let (id, qos) = (publish.qos_pid.pid().map_or(0, Pid::value), publish.qos_pid.qos() as u8);
+        let id = publish.qos_pid.pid().map_or(0, Pid::value);
+        let qos = publish.qos_pid.qos() as u8;
         self.arrived.insert(id, publish.qos_pid);
         if qos == 2 && self.unreleased.contains(&id) {
             self.settle(id, Settle::Ack);
@@ -158,7 +162,8 @@ impl Exchanges {
         }
         let subscription = publish.properties.subscription_id.map(|id| id.value());
         let id = DeliveryId::Packet { id, qos, dup: publish.dup, retain: publish.retain, subscription };
-        let (metadata, headers) = (Known::partly(json!({})), Some(headers_of(&publish)));
+        let metadata = Known::partly(json!({}));
+        let headers = Some(headers_of(&publish));
         Some(Received::Message(id, Delivery { metadata, headers, payload: publish.payload }))
     }
 

@@ -91,7 +91,9 @@ fn restrict_message(is_v5: bool, to: &Recipients, message: &Message) -> Option<M
     if !is_v5 {
         publish.properties = v5::PublishProperties::default();
     }
-    let (headers, options, qos) = (headers_of(&publish), options_of(&publish), Some(publish.qos_pid.qos() as u8));
+    let headers = headers_of(&publish);
+    let options = options_of(&publish);
+    let qos = Some(publish.qos_pid.qos() as u8);
     let fits = (message.qos.is_some() || publish.payload.len() <= limits::HTTP_SMALL_BYTES)
         && encode_content(&headers, &[]).len() <= limits::HEADERS_BYTES_MAX;
     fits.then_some(Message { headers, payload: publish.payload, options, idempotency_key: None, qos })

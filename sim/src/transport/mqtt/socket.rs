@@ -48,8 +48,12 @@ impl Socket {
         if frames.is_some() {
             upgrade(&mut connection, address, connect.protocol).await?;
         }
-        let (version, limits) = (connect.protocol, connect.properties.clone());
-        let (input, output, own_aliases, server_aliases) = Default::default();
+        let version = connect.protocol;
+        let limits = connect.properties.clone();
+        let input = Default::default();
+        let output = Default::default();
+        let own_aliases = Default::default();
+        let server_aliases = Default::default();
         let mut socket =
             Self { ctx, id, connection, version, limits, frames, input, output, own_aliases, server_aliases };
         socket.record(Wire::Opened(address.split(':').next().unwrap_or_default().to_owned(), version));

@@ -39,7 +39,8 @@ pub(super) fn unexpected(reply: &Reply) -> Failure {
 impl Native {
     /// Logs in at the next server in turn. Returns `None` if that cannot serve.
     pub(super) async fn dial(&self) -> Result<Option<Arc<Socket>>, Failure> {
-        let (addresses, round_trip) = (self.ctx.addresses(), self.ctx.plan.round_trip());
+        let addresses = self.ctx.addresses();
+        let round_trip = self.ctx.plan.round_trip();
         let turn = self.next_server.fetch_add(1, Relaxed);
         // Like the client library, it gives a handshake as long as a connection attempt.
         match runtime::timeout(

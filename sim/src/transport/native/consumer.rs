@@ -89,7 +89,9 @@ impl Attachment {
         socket: &Socket,
         (inbox, expected): (Option<restante_proto::RegistrationId>, Epoch),
     ) -> bytes::BytesMut {
-        let (id, resumes, push) = (self.request_id, self.link.map(|it| it.consumer), Transport::Push(&socket.server));
+        let id = self.request_id;
+        let resumes = self.link.map(|it| it.consumer);
+        let push = Transport::Push(&socket.server);
         let attach = match &self.source {
             Source::Inbox { client, prefetch } => {
                 Attach::new(id, client, ConsumerSource::Inbox { registration: resumes.or(inbox) }, push, *prefetch)
@@ -120,8 +122,10 @@ impl Attachment {
 
     /// Attaches or resumes. A new consumer follows a mismatch to the current epoch.
     async fn attach(&mut self) -> Result<(Attached, Replies), Failure> {
-        let (native, id) = (self.native.clone(), self.request_id);
-        let (mut attempts, mut expected) = (native.attempts(), (None, self.link.unwrap_or_default().epoch));
+        let native = self.native.clone();
+        let id = self.request_id;
+        let mut attempts = native.attempts();
+        let mut expected = (None, self.link.unwrap_or_default().epoch);
         loop {
             match attempts.exchange(&mut |socket| self.frame(socket, expected), &mut |it| answers(it, id)).await? {
                 (wire::Reply::Attached { attached, .. }, _, replies) => {
@@ -144,9 +148,11 @@ impl Attachment {
 
     /// Passes on pushed messages. After resuming, it drops those that it has passed on before.
     async fn follow(mut self, mut replies: Replies) -> Result<Infallible, Failure> {
-        let (mut last, mut known) = (0, 0);
+        let mut last = 0;
+        let mut known = 0;
         loop {
-            let (link, mut messages) = (self.link.unwrap_or_default(), Vec::new());
+            let link = self.link.unwrap_or_default();
+            let mut messages = Vec::new();
             let is_own = |consumer, epoch| (consumer, epoch) == (link.consumer, link.epoch);
             let (reply, mut contents) =
                 replies.next().await.unwrap_or((wire::Reply::ConsumerDetached(link), Default::default()));
@@ -167,7 +173,8 @@ impl Attachment {
                     ));
                 }
                 wire::Reply::ConsumerDetached(lost) if lost == link => {
-                    (known, replies) = (last, self.attach().await?.1)
+                    replies = self.attach().await?.1;
+                    known = last;
                 }
                 _ => {}
             }
@@ -180,7 +187,8 @@ impl Attachment {
 
     /// Passes on one page of a topic, and returns where the next starts.
     async fn read(&self, topic: &Name, start: Start, wait_ms: u32) -> Result<Start, Failure> {
-        let (epoch, limit) = (self.link.map(|link| link.epoch), if self.native.chance(0.3) { 2 } else { 100 });
+        let epoch = self.link.map(|link| link.epoch);
+        let limit = if self.native.chance(0.3) { 2 } else { 100 };
         let query = Query::Read {
             topic: topic.clone(),
             start,
@@ -209,7 +217,8 @@ impl Attachment {
 
 impl Native {
     pub(super) async fn consume(self: Arc<Self>, id: CallId, source: Source) -> Outcome {
-        let ((ending, received), request_id) = (unbounded_channel(), self.request_id());
+        let (ending, received) = unbounded_channel();
+        let request_id = self.request_id();
         let mut attachment = Attachment {
             native: self.clone(),
             request_id,
@@ -256,7 +265,8 @@ impl Native {
         if let Some(cursor) = open_cursor(&consumer.source, epoch) {
             self.operate(Operation::CommitCursor { cursor, up_to: Offset(0), close: true }).await?;
         } else if !matches!(consumer.source, Source::Topic { .. }) {
-            let (request_id, delivered) = (self.request_id(), Some(consumer.delivered.load(Relaxed)));
+            let request_id = self.request_id();
+            let delivered = Some(consumer.delivered.load(Relaxed));
             let frame = command_frame(&Command::Detach { request_id, consumer: id, epoch, delivered }, &[]);
             self.attempts().request(request_id, || frame.clone(), false).await?;
         }
@@ -293,7 +303,8 @@ impl Native {
 
     async fn ack(&self, consumer: &NativeConsumer, offset: Offset, is_cumulative: bool) -> Outcome {
         let (up_to, ranges) = if is_cumulative { (offset, Vec::new()) } else { (Offset(0), vec![(offset, offset)]) };
-        let (id, ConsumerLink { consumer: registration, epoch, .. }) = (self.request_id(), consumer.link);
+        let id = self.request_id();
+        let ConsumerLink { consumer: registration, epoch, .. } = consumer.link;
         let mut frames =
             command_frame(&Command::Ack { registration, epoch, up_to, ranges, request_id: Some(id), name: None }, &[]);
         if self.chance(0.5) {
@@ -303,7 +314,8 @@ impl Native {
             matches!(reply, wire::Reply::AckDenied { registration: of, epoch: at, .. }
                 if (*of, *at) == (registration, epoch))
         };
-        let (mut attempts, (started, ended)) = (self.attempts(), &consumer.acks);
+        let mut attempts = self.attempts();
+        let (started, ended) = &consumer.acks;
         let ended_before = ended.load(Relaxed);
         started.fetch_add(1, Relaxed);
         let answer = attempts.exchange(&mut |_| frames.clone(), &mut |it| answers(it, id) || is_denial(it)).await;
@@ -334,7 +346,8 @@ impl Native {
             Settle::Extend(lease_ms) => Settlement::Extend { lease_ms },
             _ => Settlement::Ack,
         };
-        let (request_id, settlements) = (self.request_id(), vec![(tag.into(), settlement.clone())]);
+        let request_id = self.request_id();
+        let settlements = vec![(tag.into(), settlement.clone())];
         let frame = command_frame(&Command::Settle { request_id, consumer, started: tag, settlements, prefetch }, &[]);
         match self.attempts().request(request_id, || frame.clone(), false).await?.0 {
             wire::Reply::Settled { statuses, .. } if statuses.len() == 1 => Ok(match statuses[0].1 {

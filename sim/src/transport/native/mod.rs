@@ -85,7 +85,10 @@ pub(super) fn restrict(mut action: Action) -> Option<Action> {
         Action::Settle { settle: Settle::AckAndSend { results, .. }, .. } => {
             results.iter_mut().for_each(|(_, message)| producer::restrict(message));
         }
-        Action::Consume(Source::Queue { auto_extend, is_worker, .. }) => (*auto_extend, *is_worker) = (false, false),
+        Action::Consume(Source::Queue { auto_extend, is_worker, .. }) => {
+            *auto_extend = false;
+            *is_worker = false;
+        }
         Action::Send { .. } | Action::Request { .. } | Action::Consume(Source::Presence) | Action::Backup => {
             return None;
         }
@@ -277,7 +280,8 @@ impl Native {
     }
 
     async fn operate_with(&self, operation: Operation, copies: Copies) -> Result<operation::Outcome, Failure> {
-        let (request_id, is_remembered) = (self.request_id(), operation.is_remembered());
+        let request_id = self.request_id();
+        let is_remembered = operation.is_remembered();
         let frame = match operation {
             Operation::Membership(change) => request_frame(&Request::ChangeMembership { request_id, change }),
             operation => command_frame(&operation.command(request_id), &[]),

@@ -117,8 +117,8 @@ impl Native {
         to: &Recipients,
         messages: &[Message],
     ) -> Vec<Result<Known<SendAck>, Failure>> {
-        let (first, contents) =
-            (producer.last + 1, messages.iter().map(|it| (it.options, encode_content(&it.headers, &it.payload))));
+        let first = producer.last + 1;
+        let contents = messages.iter().map(|it| (it.options, encode_content(&it.headers, &it.payload)));
         // A receipt can arrive before the last of these messages has its outcome.
         let tracked = (first..).zip(messages).filter(|(_, message)| message.options.receipt);
         let labels = tracked.filter_map(|(sequence, message)| Some((sequence, Label::of(&message.payload)?)));
@@ -137,14 +137,15 @@ impl Native {
 
     /// Makes the ack-and-send through a producer of its own.
     pub(super) async fn ack_and_send(&self, ack: Delivered, from: Name, results: Vec<(Address, Message)>) -> Outcome {
-        let (mut operation, mut contents) = (AckAndSend { ack, results: Vec::new() }, BytesMut::new());
+        let mut operation = AckAndSend { ack, results: Vec::new() };
+        let mut contents = BytesMut::new();
         for (to, Message { headers, payload, options, .. }) in results {
             let content = encode_content(&headers, &payload);
             operation.results.push(ResultHeader { to, options, content_bytes: content.len() as u32 });
             contents.extend_from_slice(&content);
         }
-        let (mut producer, to) =
-            (self.open_producer(from, Copies::UntilAnswered).await?, Recipients::AckAndSend(operation.into()));
+        let mut producer = self.open_producer(from, Copies::UntilAnswered).await?;
+        let to = Recipients::AckAndSend(operation.into());
         let outcome =
             self.send_all(&mut producer, &to, vec![(SendOptions::default(), contents.freeze())]).await.remove(0);
         let _ = self.operate_with(Operation::CloseProducer { producer: producer.id }, Copies::UntilAnswered).await;
@@ -225,11 +226,14 @@ impl Native {
 
     /// The frames of the sends after `confirmed`. They form runs of random lengths.
     fn copy(&self, sends: &Sends<'_>, confirmed: u64) -> BytesMut {
-        let (mut frames, mut next) = (BytesMut::new(), sends.first.max(confirmed + 1));
-        let (producer, confirmed) = (sends.producer, Sequence(confirmed));
+        let mut frames = BytesMut::new();
+        let mut next = sends.first.max(confirmed + 1);
+        let producer = sends.producer;
+        let confirmed = Sequence(confirmed);
         while let rest @ [(options, content), ..] = &sends.messages[(next - sends.first) as usize..] {
-            let (sequence, to, longest) =
-                (Sequence(next), sends.to.clone(), self.rng.lock().random_range(0..=rest.len()));
+            let sequence = Sequence(next);
+            let to = sends.to.clone();
+            let longest = self.rng.lock().random_range(0..=rest.len());
             let mut builder = RunBuilder::new(limits::RUN_BYTES_MAX);
             let fitting =
                 rest.iter().take(longest).take_while(|it| builder.try_push(to.clone(), Some(&it.0), it.1.len()));
@@ -249,7 +253,9 @@ impl Native {
 
     /// What may follow a send: a confirmation, and other content under its sequence, which must not be stored.
     fn trailing_commands(&self, producer: &mut Producer) -> BytesMut {
-        let (mut frames, id, last) = (BytesMut::new(), producer.id, Sequence(producer.last));
+        let mut frames = BytesMut::new();
+        let id = producer.id;
+        let last = Sequence(producer.last);
         if self.chance(0.1) {
             producer.confirmed = producer.last;
             Command::Confirm { producer: id, confirmed: last }.put(&mut frames, &[]);

@@ -44,8 +44,10 @@ impl Frames {
     pub async fn open(host: &Host, plan: &Plan, address: &str, login: &Connect) -> io::Result<Result<Self, ErrorCode>> {
         let connection = runtime::timeout(plan.connect_time(), host.network.connect(address)).await??;
         let mut reader = FrameReader::new(connection.reader, limits::PEER_FRAME_BYTES_MAX);
-        let (mut writer, mut bytes) = (FrameWriter::new(connection.writer), BytesMut::from(&CLIENT_MAGIC[..]));
-        let (Connect { credentials, namespace, .. }, agent) = (login.clone(), "sim-native".to_owned());
+        let mut writer = FrameWriter::new(connection.writer);
+        let mut bytes = BytesMut::from(&CLIENT_MAGIC[..]);
+        let Connect { credentials, namespace, .. } = login.clone();
+        let agent = "sim-native".to_owned();
         bytes.unsplit(request_frame(&Request::Hello {
             versions: CLIENT_VERSIONS,
             cluster: None,
@@ -101,7 +103,8 @@ impl Replies {
 
 impl Socket {
     pub fn start(Frames { server, writer, reader }: Frames, plan: &Plan) -> Arc<Self> {
-        let (silence, stall) = (PING_INTERVAL + plan.round_trip(), PING_INTERVAL + plan.stall_time());
+        let silence = PING_INTERVAL + plan.round_trip();
+        let stall = PING_INTERVAL + plan.stall_time();
         let (output, frames) = unbounded_channel();
         let socket = Arc::new(Self { server, channels: Mutex::new(Some(Channels { output, listeners: Vec::new() })) });
         let weak = Arc::downgrade(&socket);

@@ -46,9 +46,12 @@ impl<'a> Draw<'a> {
     }
 
     pub(super) fn access_change(&mut self) -> AccessChange {
-        let (changes, namespaces) = (self.on(AccessChanges), self.on(Namespaces));
+        let changes = self.on(AccessChanges);
+        let namespaces = self.on(Namespaces);
         let forgeries = changes * self.on(StaleHandles);
-        let (user, role, namespace) = (self.user(), self.role(), self.namespace_name());
+        let user = self.user();
+        let role = self.role();
+        let namespace = self.namespace_name();
         let stored = self.model.user(self.namespace, &user);
         let is_disabled = stored.is_some_and(|it| it.disabled);
         let grants = self.tenant().and_then(|it| it.roles.get(&role));
@@ -130,7 +133,8 @@ impl<'a> Draw<'a> {
 
     /// The permissions of a role. Most lack or narrow only a few, so that a denial hinges on a single check.
     pub(in crate::workload) fn permissions(&mut self) -> Vec<Permission> {
-        let (mut permissions, broad_share) = (self.several(0..=1, Self::permission), self.pick(&[0.4, 0.7, 0.7, 0.85]));
+        let mut permissions = self.several(0..=1, Self::permission);
+        let broad_share = self.pick(&[0.4, 0.7, 0.7, 0.85]);
         for action in permission::Action::ALL {
             for kind in &self.kinds(action) {
                 match self.chance(if action == permission::Action::Monitor { 0.25 } else { broad_share }) {
@@ -224,7 +228,9 @@ impl<'a> Draw<'a> {
     }
 
     fn credentials(&mut self, home: &str) -> Option<Credentials> {
-        let (model, namespace, may_fail) = (self.model, self.namespace, self.chance(0.1));
+        let model = self.model;
+        let namespace = self.namespace;
+        let may_fail = self.chance(0.1);
         let is_valid = |token: &&Secret| {
             model.login_with_token(hash_token(token), model.now.utc).is_ok_and(|it| it.subject.namespace == namespace)
         };

@@ -57,14 +57,18 @@ impl Draw<'_> {
     }
 
     fn any_action(&mut self, connection: &Connection) -> Option<Action> {
-        let (protocol, consumers) = (connection.connect.protocol, connection.consumers.lock().clone());
-        let (mqtt, other) = (u32::from(is_mqtt(protocol)), u32::from(!is_mqtt(protocol)));
+        let protocol = connection.connect.protocol;
+        let consumers = connection.consumers.lock().clone();
+        let mqtt = u32::from(is_mqtt(protocol));
+        let other = u32::from(!is_mqtt(protocol));
         let credentials = other * (self.on(AccessChanges) | self.on(Users));
         let open = consumers.iter().filter(|it| it.is_open()).count();
         let producer = self.any(connection.producers.lock().clone());
         let consumer = self.any(consumers.iter().filter(|it| it.is_open() || self.plan.has(StaleHandles)));
         let handles = [Some(connection.id), producer.as_ref().map(|it| it.0), consumer.map(|it| it.id)];
-        let (to, responder, query) = (self.recipients(is_mqtt(protocol)), self.responder(), self.query());
+        let to = self.recipients(is_mqtt(protocol));
+        let responder = self.responder();
+        let query = self.query();
         let can_wait = matches!(query, Query::Read { .. } | Query::Presence { .. } | Query::Job { .. });
         Some(variant!(self, Action {
             1 + 2 * self.on(Churn) + 2 * self.on(Users) + 3 * mqtt => Connect(self.connect(protocol)),

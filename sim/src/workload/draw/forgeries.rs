@@ -19,7 +19,8 @@ use super::Draw;
 impl Draw<'_> {
     /// The payload of a command frame for `intruder` to send.
     pub(super) fn forgery(&mut self, intruder: &Actor) -> Option<Bytes> {
-        let (model, intruder) = (self.model, Owner::of(intruder));
+        let model = self.model;
+        let intruder = Owner::of(intruder);
         let foreign = self.any(model.producers.iter().filter(|(_, it)| it.owner != intruder));
         let (producer, confirmed) = foreign.map_or((Id(1), Sequence(0)), |(id, it)| (*id, it.last));
         let sequence = Sequence(confirmed.0 + 1);
@@ -29,7 +30,9 @@ impl Draw<'_> {
         let inbox = self.any(model.destinations.values().filter(is_foreign));
         let consumer = self.any(leasing.map(|(id, _)| *id).into_iter().chain(inbox.map(|it| it.id)));
         let link = consumer.and_then(|id| model.link(id)).map_or(ConsumerLink::default(), |(_, link, _)| link);
-        let (to, server, content) = (self.client(), self.server(), encode_content(&Vec::new(), b"forged"));
+        let to = self.client();
+        let server = self.server();
+        let content = encode_content(&Vec::new(), b"forged");
         let request_id = self.between(1 << 40..=1 << 60).into();
         let command = variant!(self, Command {
             4 => Send { producer, sequence, confirmed, to: &to },
@@ -87,7 +90,8 @@ impl Draw<'_> {
             1 => TierMessages { log: restante_proto::Id(1), object: restante_proto::messaging::retention::TieredObject { first: restante_proto::Offset(1), last: restante_proto::Offset(1), nonce: 0 } },
             1 => AdvanceSchedule({
                 let (id, stored) = self.any(model.schedules.iter())?;
-                let (schedule, revision) = (*id, stored.revision);
+                let schedule = *id;
+                let revision = stored.revision;
                 ScheduleStep { schedule, revision, missed: None, occurrences: Vec::new(), next: None }
             }),
             1 => ConsumerLost { link, server: &server, closed_by_client: true },

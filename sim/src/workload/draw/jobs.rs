@@ -19,7 +19,8 @@ const SCHEDULES: [&str; 3] = ["jobs", "ann/1", "a b+%2Fé"];
 impl Draw<'_> {
     /// Mostly a job with its queue: one that waits for its time, that is pending, or that has ended a short while ago.
     pub(super) fn job(&mut self) -> (Name, MessageId) {
-        let (model, namespace) = (self.model, self.namespace);
+        let model = self.model;
+        let namespace = self.namespace;
         let pending =
             || self.all(Role::Queue).flat_map(|queue| queue.messages.values().map(move |it| (&queue.name, it)));
         let waiting = pending().filter(|(_, it)| !matches!(it.status, Status::Waiting | Status::Leased(..)));

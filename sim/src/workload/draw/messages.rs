@@ -89,7 +89,8 @@ impl Draw<'_> {
             return vec![self.message(is_publish)];
         }
         // Only messages without options are stored as a run.
-        let (most, is_run) = (self.pick(&[3, 3, 6, 6, 24]), self.chance(0.6));
+        let most = self.pick(&[3, 3, 6, 6, 24]);
+        let is_run = self.chance(0.6);
         self.several(2..=most, |draw| if is_run { draw.plain_message() } else { draw.message(is_publish) })
     }
 
@@ -166,8 +167,10 @@ impl Draw<'_> {
     /// A message with the options that a request or the result of an ack-and-send may have.
     pub(super) fn result(&mut self, to: &Address) -> Message {
         let mut message = self.message(matches!(to, Address::Topic(_)));
-        (message.idempotency_key, message.options.idempotency_key) = (None, None);
-        (message.options.receipt, message.options.last_value) = (false, None);
+        message.idempotency_key = None;
+        message.options.idempotency_key = None;
+        message.options.receipt = false;
+        message.options.last_value = None;
         message.payload.truncate(self.plan.mix.max_payload as usize / 4);
         message
     }

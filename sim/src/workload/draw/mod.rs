@@ -9,7 +9,8 @@ macro_rules! variant {
         $($weight:expr => $variant:ident $({ $($named:tt)* })? $(( $($unnamed:tt)* ))?,)+
     }) => {{
         let weights = [$((concat!(stringify!($type), stringify!($variant)), $weight)),+];
-        let (chosen, mut arms) = ($draw.weighted(&weights), 0..);
+        let chosen = $draw.weighted(&weights);
+        let mut arms = 0..;
         let value = $(if arms.next() == Some(chosen) {
             $type::$variant $({ $($named)* })? $(( $($unnamed)* ))?
         } else)+ {

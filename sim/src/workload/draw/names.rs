@@ -147,7 +147,8 @@ impl<'a> Draw<'a> {
     /// Mostly the account, the kind and the key of an object that exists.
     pub(super) fn object(&mut self) -> (Option<AccountUser>, Resource, ObjectKey) {
         loop {
-            let (kind, namespace) = (self.pick(&Resource::ALL), self.namespace);
+            let kind = self.pick(&Resource::ALL);
+            let namespace = self.namespace;
             match self.any(self.model.holdings(kind).into_iter().filter(|it| it.owner.namespace == namespace)) {
                 Some(held) => return (held.owner.user, kind, held.object.map(|it| it.key).unwrap_or_default()),
                 None if self.chance(0.1) => return (None, kind, ObjectKey::default()),

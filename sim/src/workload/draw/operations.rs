@@ -22,18 +22,27 @@ fn has_dead_letters(queue: &Destination) -> bool {
 
 impl Draw<'_> {
     pub(super) fn operation(&mut self) -> Operation {
-        let (queues, logs, deletion) = (self.on_queues(), self.on(Feature::Retention), self.on(Deletion));
-        let (client, queue, cursor) = (self.client(), self.with_backlog(Role::Queue), self.cursor());
-        let (inbox, backlog) = (self.find(Role::Client, &client), self.find(Role::Queue, &queue));
+        let queues = self.on_queues();
+        let logs = self.on(Feature::Retention);
+        let deletion = self.on(Deletion);
+        let client = self.client();
+        let queue = self.with_backlog(Role::Queue);
+        let cursor = self.cursor();
+        let inbox = self.find(Role::Client, &client);
+        let backlog = self.find(Role::Queue, &queue);
         let dead_letters = self.name_where(Role::Queue, has_dead_letters);
         let redrives = if self.all(Role::Queue).any(has_dead_letters) { 20 } else { 1 };
         let is_paused = |queue: &Destination| queue.queue.settings.paused;
         let updates = if self.all(Role::Queue).any(is_paused) { 24 } else { 8 };
         let updated = self.name_where(Role::Queue, is_paused);
-        let ((subscriber, filter), (delayed_to, delayed)) = (self.subscription(), self.scheduled());
+        let (subscriber, filter) = self.subscription();
+        let (delayed_to, delayed) = self.scheduled();
         let (user, resource, key) = self.object();
-        let ((job_queue, job), jobs) = (self.job(), queues * self.on(Jobs));
-        let (schedule, new_schedule, schedules) = (self.schedule_name(), self.new_schedule_name(), self.on(Schedules));
+        let (job_queue, job) = self.job();
+        let jobs = queues * self.on(Jobs);
+        let schedule = self.schedule_name();
+        let new_schedule = self.new_schedule_name();
+        let schedules = self.on(Schedules);
         let access = 24 * self.on(AccessChanges) + 4 * self.on(Namespaces) + 2 * self.on(Quotas);
         if let Some(change) = self.rate_for_schedules().filter(|_| self.uses(Quotas, 0.1)) {
             return Operation::Access(change);

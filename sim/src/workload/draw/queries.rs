@@ -25,12 +25,17 @@ const DESCRIBED_JOBS_MAX: usize = 8;
 
 impl Draw<'_> {
     pub(super) fn query(&mut self) -> Query {
-        let (queues, topics, logs) = (self.on_queues(), self.on_topics(), self.on(Retention));
-        let (client, queue, cursor) = (self.with_backlog(Role::Client), self.with_backlog(Role::Queue), self.cursor());
+        let queues = self.on_queues();
+        let topics = self.on_topics();
+        let logs = self.on(Retention);
+        let client = self.with_backlog(Role::Client);
+        let queue = self.with_backlog(Role::Queue);
+        let cursor = self.cursor();
         let retaining = self.name_where(Role::Client, |it| !it.inbox.retained.is_empty());
         let (subscriber, filter) = self.subscription();
         let subscriber_id = self.id(self.model.resolve(self.namespace, &subscriber).ok());
-        let ((job_queue, job), tasks) = (self.job(), queues * self.on(Feature::Tasks));
+        let (job_queue, job) = self.job();
+        let tasks = queues * self.on(Feature::Tasks);
         let limit = self.usually(&[1, 2, 3, 100, limits::QUERY_RESULTS_MAX as u32, 500], &[0, u32::MAX]);
         variant!(self, Query {
             2 * queues => Queues { after: self.after(Self::queue), limit },
@@ -103,7 +108,9 @@ impl Draw<'_> {
 
     /// The first page of every query, for everything in the namespace and every job that it ever had.
     pub(in crate::workload) fn every_query(&self) -> Vec<Query> {
-        let (model, limit, mut all) = (self.model, limits::QUERY_RESULTS_MAX as u32, Vec::new());
+        let model = self.model;
+        let limit = limits::QUERY_RESULTS_MAX as u32;
+        let mut all = Vec::new();
         let Some(tenant) = model.namespaces.get(&self.namespace) else { return all };
         let names = |role| self.all(role).map(|it| it.name.clone());
         let topics = || tenant.topics.keys().chain(&self.swarm.topics).cloned().collect::<BTreeSet<_>>();

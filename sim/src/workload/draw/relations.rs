@@ -66,9 +66,11 @@ impl Draw<'_> {
         }
         options.receipt = false;
         if let Some(Unique { mode: UniqueMode::Debounce { max_wait_ms }, .. }) = target.unique {
-            (options.delay_ms, options.deliver_at) = (self.millis().min(max_wait_ms), None);
+            options.delay_ms = self.millis().min(max_wait_ms);
+            options.deliver_at = None;
         } else if target.wait.as_ref().is_some_and(|wait| wait.is_barrier) {
-            (options.delay_ms, options.deliver_at) = (0, None);
+            options.delay_ms = 0;
+            options.deliver_at = None;
         }
     }
 

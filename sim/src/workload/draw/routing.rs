@@ -79,8 +79,10 @@ impl Draw<'_> {
 
     /// A change by an AMQP `connection`, or else by an operator.
     pub(in crate::workload) fn routing_change(&mut self, connection: Option<ConnectionId>) -> RoutingChange {
-        let (operator, deletion) = (u32::from(connection.is_none()), 1 + self.on(Deletion));
-        let (queue, exchange) = (self.routed_queue(connection), self.usually(&EXCHANGES, &["amq.topic", "amq.own"]));
+        let operator = u32::from(connection.is_none());
+        let deletion = 1 + self.on(Deletion);
+        let queue = self.routed_queue(connection);
+        let exchange = self.usually(&EXCHANGES, &["amq.topic", "amq.own"]);
         let missing = QUEUES.iter().filter(|queue| self.find(Role::Queue, queue).is_none()).count() as u32;
         let (new_queue, declaration) = self.queue_declaration(connection.is_some());
         variant!(self, RoutingChange {

@@ -49,11 +49,13 @@ impl Draw<'_> {
     /// A step that names mostly jobs which its action can change.
     pub(super) fn job_change(&mut self) -> Box<JobChange> {
         let action = variant!(self, JobAction { 3 => Retry, 1 => Cancel, 1 => Delete, 1 => RunNow, });
-        let ((queue, id), count) = (self.job(), self.pick(&[1, 2, 4, 30]));
+        let (queue, id) = self.job();
+        let count = self.pick(&[1, 2, 4, 30]);
         let found = self.jobs_in(&queue, action.states().to_vec()).into_iter().map(|job| job.info.id);
         let mut jobs = Vec::from_iter(found.filter(|_| self.chance(0.7)).take(count));
         jobs.extend((jobs.is_empty() || self.chance(0.3)).then_some(id));
-        let (states, as_of) = (self.states(action.states()), self.maybe(0.6, Self::as_of));
+        let states = self.states(action.states());
+        let as_of = self.maybe(0.6, Self::as_of);
         Box::new(JobChange { queue, action, jobs, states, as_of })
     }
 

@@ -168,7 +168,8 @@ fn user_of_one_subtree_may_run_a_bridge_and_subscribe_to_everything() {
 #[test]
 fn only_the_state_of_a_bridge_is_writable_under_sys() {
     let (_cluster, address) = single();
-    let (version, state) = ("$SYS/broker/version", "$SYS/broker/connection/edge/state");
+    let version = "$SYS/broker/version";
+    let state = "$SYS/broker/connection/edge/state";
     let will = v5::LastWill::new(QoS::Level1, version.try_into().unwrap(), "forged".into());
     let refused = Client::try_connect(&address, &v5::Connect { last_will: Some(will), ..clean("forger") }).1;
     assert_eq!(refused.reason_code, ConnectReasonCode::NotAuthorized);
@@ -240,7 +241,8 @@ fn rejections_takeovers_and_forced_closes_are_logged_and_counted() {
 #[test]
 fn jobs_of_a_worker_whose_connection_dies_lose_no_attempt() {
     let cluster = ready_cluster(1, &[], &[]);
-    let (address, api) = (cluster.address(0), Api(cluster.address(0)));
+    let address = cluster.address(0);
+    let api = Api(cluster.address(0));
     api.put("/queues/jobs", json!({ "backoff_ms": 0 }), 201);
     let mut worker = Client::connect(&address, &clean("worker"), false);
     ["1", "2"].into_iter().for_each(|payload| worker.publish("$queue/jobs", payload));
@@ -257,7 +259,8 @@ fn jobs_of_a_worker_whose_connection_dies_lose_no_attempt() {
 fn leases_of_a_connected_worker_are_renewed_up_to_the_maximum() {
     for (max_lease, is_kept) in [("30m", true), ("1ms", false)] {
         let cluster = ready_cluster(1, &[], &["--mqtt-max-lease", max_lease]);
-        let (address, api) = (cluster.address(0), Api(cluster.address(0)));
+        let address = cluster.address(0);
+        let api = Api(cluster.address(0));
         let mut worker = Client::connect(&address, &clean("worker"), false);
         let counter = |queue, name| api.get(&format!("/queues/{queue}"))["stats"]["counters"][name].clone();
         for queue in ["jobs", "clock"] {

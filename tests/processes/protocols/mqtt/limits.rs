@@ -78,7 +78,8 @@ fn largest_payload_is_replicated_and_the_announced_packet_size_is_accepted() {
 async fn payload_limit_rejects_only_the_large_message_on_the_other_protocols() {
     let cluster = single_server(&["--max-payload", "1000"]);
     let client = registered(&cluster, &["alice", "bob"]).await;
-    let (producer, mut acks) = (client.open_producer("alice").await.unwrap(), Vec::new());
+    let producer = client.open_producer("alice").await.unwrap();
+    let mut acks = Vec::new();
     for bytes in [1000, 1001, 5 << 20, 1] {
         acks.push(producer.send_to(name("bob"), vec![7; bytes]).await.unwrap());
     }
@@ -110,7 +111,8 @@ fn clients_that_do_not_read_large_messages_share_the_memory_limit() {
         client
     };
     let _stalled = ["a", "b", "c", "d", "e", "f"].map(subscriber);
-    let (mut camera, picture) = (Client::connect(&address, &clean("camera"), false), "x".repeat(4 << 20));
+    let mut camera = Client::connect(&address, &clean("camera"), false);
+    let picture = "x".repeat(4 << 20);
     (0..3).for_each(|_| camera.publish("camera", &picture));
     wait_for("an eviction", || (limit_hits(&address, "fair_share") > 0).then_some(()));
 

@@ -99,7 +99,8 @@ fn takeover_resends_in_order_with_the_same_ids_and_ignores_stale_acks() {
 fn will_is_published_once_also_when_the_server_dies() {
     let mut cluster = ready_cluster(3, &[], &[]);
     let leader = cluster.wait_for_leader();
-    let (home, doomed) = (cluster.address(leader), (leader + 1) % 3);
+    let home = cluster.address(leader);
+    let doomed = (leader + 1) % 3;
     let mut watcher = Client::connect(&home, &clean("watcher"), false);
     watcher.subscribe("status", QoS::Level1);
 
@@ -265,7 +266,8 @@ fn server_sends_topic_aliases_within_both_limits() {
 #[test]
 fn messages_cross_between_mqtt_and_http() {
     let cluster = ready_cluster(1, &["service"], &[]);
-    let (address, api) = (cluster.address(0), Api(cluster.address(0)));
+    let address = cluster.address(0);
+    let api = Api(cluster.address(0));
     let mut client = Client::connect(&address, &clean("device"), false);
     assert_eq!(api.get("/clients/device")["online"], true);
 
@@ -397,7 +399,8 @@ fn rejection_of_a_connect_keeps_the_packet_rules() {
     assert!(matches!(client.next(), Packet::Connack(it) if it.reason_code == ConnectReasonCode::MalformedPacket));
 
     let mut connect = clean("client");
-    (connect.properties.auth_method, connect.properties.max_packet_size) = (Some("unknown".into()), Some(40));
+    connect.properties.auth_method = Some("unknown".into());
+    connect.properties.max_packet_size = Some(40);
     let connack = Client::try_connect(&address, &connect).1;
     assert_eq!((connack.reason_code, connack.properties.reason_string), (ConnectReasonCode::BadAuthMethod, None));
 }

@@ -82,7 +82,8 @@ fn full_offline_session_keeps_its_messages_and_affects_no_other_client() {
 #[test]
 fn sessions_that_are_away_for_long_leave_space_for_a_new_one() {
     let cluster = ready_cluster(1, &[], &["--offline-bytes", "100KiB"]);
-    let (address, picture) = (cluster.address(0), "x".repeat(1000));
+    let address = cluster.address(0);
+    let picture = "x".repeat(1000);
     let screens = ["a", "b", "c", "d"];
     screens.iter().for_each(|id| leave(&address, id, "camera", QoS::Level1));
     let mut camera = Client::connect(&address, &clean("camera"), false);

@@ -47,7 +47,8 @@ fn failed_server_causes_the_wills_only_of_devices_that_do_not_return() {
 fn thawed_server_causes_the_wills_only_of_devices_that_do_not_return() {
     let cluster = ready_cluster(3, &[], &[]);
     let leader = cluster.wait_for_leader();
-    let (frozen, address) = ((leader + 1) % 3, cluster.address(leader));
+    let frozen = (leader + 1) % 3;
+    let address = cluster.address(leader);
     let mut watcher = Client::connect(&address, &clean("watcher"), false);
     watcher.subscribe("status", QoS::Level1);
     // The silent connections time out after their server has caught up. The delay puts the expected will last.
@@ -75,7 +76,8 @@ fn thawed_server_causes_the_wills_only_of_devices_that_do_not_return() {
 fn abandoned_connect_takes_no_session_over_and_causes_no_will() {
     let cluster = ready_cluster(3, &[], &[]);
     let leader = cluster.wait_for_leader();
-    let (frozen, address) = ((leader + 1) % 3, cluster.address(leader));
+    let frozen = (leader + 1) % 3;
+    let address = cluster.address(leader);
     let mut watcher = Client::connect(&address, &clean("watcher"), false);
     watcher.subscribe("status", QoS::Level1);
     signal(cluster.pid(frozen), "STOP");

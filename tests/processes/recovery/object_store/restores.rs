@@ -48,7 +48,8 @@ async fn only_what_can_be_read_is_restorable_and_any_intact_path_is_used() {
     old.run(&["queue", "send", "jobs", "job"]).ok();
     site.wait_for_backup(&old);
     old.kill(0);
-    let (end, verify) = (last_index(&site), || site.run(&["object-store", "verify", "--json"]));
+    let end = last_index(&site);
+    let verify = || site.run(&["object-store", "verify", "--json"]);
     let verified = verify().json()["clusters"][0].clone();
     let counts = ["applied_index", "snapshots", "digests_compared", "topic_objects"].map(|it| verified[it].as_u64());
     assert_eq!(counts, [end, 2, 3, 1].map(Some), "{verified}");
@@ -59,7 +60,8 @@ async fn only_what_can_be_read_is_restorable_and_any_intact_path_is_used() {
         warnings
     };
 
-    let (part, topic) = (site.objects("/snapshots/").pop().expect("a part"), site.objects("/topics/").remove(0));
+    let part = site.objects("/snapshots/").pop().expect("a part");
+    let topic = site.objects("/topics/").remove(0);
     flip_last_bit(&part);
     assert!(restores_the_end(&site.cluster(1, &[])).contains("skipping a snapshot"));
     assert!(verify().fails(7, "1 problem").stdout.contains("/snapshots/"));
@@ -70,7 +72,8 @@ async fn only_what_can_be_read_is_restorable_and_any_intact_path_is_used() {
     flip_last_bit(&topic);
 
     // The latest point is never replaced by an earlier one, and the failed restore can be run again.
-    let (log, new) = (site.objects("/log/").pop().expect("an object"), site.cluster(3, &[]));
+    let log = site.objects("/log/").pop().expect("an object");
+    let new = site.cluster(3, &[]);
     flip_last_bit(&log);
     site.restore(&new, &[]).fails(7, &format!("--at-index {}", last_index(&site)));
     (0..3).for_each(|index| drop(run_briefly(&mut new.serve(index)).fails(7, "incomplete restore")));
@@ -112,7 +115,8 @@ fn verify_notices_a_log_that_does_not_lead_to_the_next_snapshot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn paused_copy_keeps_everything_through_restarts_until_it_is_resumed() {
-    let (site, old) = (Site::new(), Cluster::start(1));
+    let site = Site::new();
+    let old = Cluster::start(1);
     let run_on = |cluster: &Cluster, line: &str| cluster.run(&Vec::from_iter(line.split(' '))).ok();
     let file = site.path("backup");
     for line in [
@@ -145,7 +149,8 @@ async fn paused_copy_keeps_everything_through_restarts_until_it_is_resumed() {
     new.kill_all();
     new.start_all();
     new.kill(new.wait_for_leader());
-    let (address, client) = (new.address(new.wait_for_leader()), client(&new.addresses(), None).await);
+    let address = new.address(new.wait_for_leader());
+    let client = client(&new.addresses(), None).await;
     new.wait_until("it is paused", |status| problems(status).contains("are paused"));
     let polled = ask(&address, "GET", "/v1/clients/bob/inbox?wait=1", None).expect_status(200);
     assert_eq!(polled["messages"], json!([]));
@@ -175,13 +180,15 @@ async fn paused_copy_keeps_everything_through_restarts_until_it_is_resumed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_is_listed_with_its_origin_or_takes_the_topics_to_its_own_store() {
-    let (site, staging) = (Site::new(), Site::new());
+    let site = Site::new();
+    let staging = Site::new();
     let production = site.start(1, &[]);
     let first = client(&production.addresses(), None).await;
     publish(&first, 1..=3).await;
     wait_until_tiered(&first, 3).await;
     site.wait_for_backup(&production);
-    let (mut beside, mut apart) = (site.cluster(1, &[]), staging.cluster(1, &[]));
+    let mut beside = site.cluster(1, &[]);
+    let mut apart = staging.cluster(1, &[]);
     let point = site.restore(&beside, &["--paused", "--json"]).json()["backup"].clone();
     site.restore(&apart, &["--paused"]).ok();
 
@@ -204,7 +211,8 @@ async fn copy_is_listed_with_its_origin_or_takes_the_topics_to_its_own_store() {
         [&listed[1]["origin"]["cluster"], &listed[1]["origin"]["index"]],
         [&point["cluster"], &point["applied_index"]]
     );
-    let (new, id) = (site.cluster(1, &[]), listed[1]["cluster"].as_str().expect("an id"));
+    let new = site.cluster(1, &[]);
+    let id = listed[1]["cluster"].as_str().expect("an id");
     site.restore(&new, &[]).fails(2, "a copy of");
     assert!(site.restore(&new, &["--cluster-id", id]).stderr.contains("it lacks what that cluster did"));
 }

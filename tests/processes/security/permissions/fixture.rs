@@ -43,7 +43,8 @@ fn text(value: &Value) -> String {
 
 impl Server {
     pub fn start() -> Self {
-        let (cluster, admin_token) = (secured_cluster(1).0, admin_token().expose().to_owned());
+        let cluster = secured_cluster(1).0;
+        let admin_token = admin_token().expose().to_owned();
         let mut server = Self { cluster, admin_token, tenant_token: String::new(), stranger_token: String::new() };
         server.admin("POST", "/v1/namespaces", json!({ "name": "tenant" }));
         server.admin("POST", "/v1/users?namespace=tenant", json!({ "name": "root", "roles": ["admin"] }));
@@ -117,7 +118,8 @@ pub struct Fixture {
 impl Fixture {
     /// A fixture that exists on no server, for listing operations.
     pub fn placeholder() -> Self {
-        let (token_id, lease) = ("0".repeat(16), "1-1".to_owned());
+        let token_id = "0".repeat(16);
+        let lease = "1-1".to_owned();
         Self { server: "a".to_owned(), client: "client".to_owned(), token_id, lease, ..Self::default() }
     }
 
@@ -149,7 +151,8 @@ impl Fixture {
         user(&it, "PUT", "/v1/queues/{queue}", json!({ "lease_ms": 3_600_000 }));
         user(&it, "PUT", "/v1/queues/{target}", Value::Null);
         user(&it, "PUT", "/v1/topics/{topic}/retention", Value::Null);
-        let (queue, topic) = (json!({ "queue": "{queue}" }), json!({ "topic": "{topic}" }));
+        let queue = json!({ "queue": "{queue}" });
+        let topic = json!({ "topic": "{topic}" });
         let mut messages = [json!("{name}"), queue.clone(), queue.clone(), topic, queue];
         messages.iter_mut().for_each(|to| *to = json!({ "to": to, "payload": SECRET }));
         messages[4]["delay_ms"] = json!(3_600_000);

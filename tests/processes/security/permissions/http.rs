@@ -18,7 +18,9 @@ const NONE: Value = Value::Null;
 
 #[rustfmt::skip]
 fn clients() -> Vec<Case> {
-    let (manage, monitor, consume) = (|| needs("manage client:{name}"), || needs("monitor client:{name}"), || needs("consume client:{name}"));
+    let manage = || needs("manage client:{name}");
+    let monitor = || needs("monitor client:{name}");
+    let consume = || needs("consume client:{name}");
     let subscribe = || needs("manage client:{name}, subscribe topic:{topic}");
     let ack = json!({ "registration": "{registration}", "epoch": "{epoch}", "up_to": 1 });
     let result = json!({ "send": [{ "to": { "queue": "{target}" }, "payload": "x" }] });
@@ -89,8 +91,12 @@ fn sends() -> Vec<Case> {
 
 #[rustfmt::skip]
 fn queues_and_topics() -> Vec<Case> {
-    let (manage, monitor, consume) = (|| needs("manage queue:{queue}"), || needs("monitor queue:{queue}"), || needs("consume queue:{queue}"));
-    let (manage_topic, monitor_topic, subscribe) = (|| needs("manage topic:{topic}"), || needs("monitor topic:{topic}"), || needs("subscribe topic:{topic}"));
+    let manage = || needs("manage queue:{queue}");
+    let monitor = || needs("monitor queue:{queue}");
+    let consume = || needs("consume queue:{queue}");
+    let manage_topic = || needs("manage topic:{topic}");
+    let monitor_topic = || needs("monitor topic:{topic}");
+    let subscribe = || needs("subscribe topic:{topic}");
     let move_to_target = || needs("manage queue:{queue}, consume queue:{queue}, send queue:{target}");
     let results = json!([{ "to": { "queue": "{target}" }, "payload": "x" }]);
     vec![
@@ -147,7 +153,8 @@ fn queues_and_topics() -> Vec<Case> {
 
 #[rustfmt::skip]
 fn jobs_and_schedules() -> Vec<Case> {
-    let (manage, consume) = (|| needs("manage queue:{queue}"), || needs("consume queue:{queue}"));
+    let manage = || needs("manage queue:{queue}");
+    let consume = || needs("consume queue:{queue}");
     let read_job = || needs("send queue:{queue}").unless("consume queue:{queue}");
     let schedule = |to| json!({ "every_ms": 300_000_000_000_u64, "to": to });
     vec![
@@ -190,7 +197,8 @@ fn jobs_and_schedules() -> Vec<Case> {
 
 #[rustfmt::skip]
 fn routing() -> Vec<Case> {
-    let (manage, monitor) = (|| needs("manage exchange:{exchange}"), || needs("monitor exchange:{exchange}"));
+    let manage = || needs("manage exchange:{exchange}");
+    let monitor = || needs("monitor exchange:{exchange}");
     let bind = || needs("subscribe exchange:{exchange}, send queue:{target}").unless("consume queue:{target}");
     let dead_letters = || json!({ "arguments": { "x-dead-letter-exchange": "{exchange}" } });
     vec![
@@ -215,7 +223,9 @@ fn routing() -> Vec<Case> {
 
 #[rustfmt::skip]
 fn administration() -> Vec<Case> {
-    let (admin, cluster_admin, monitor) = (|| needs("admin"), || needs(CLUSTER_ADMIN), || needs("monitor cluster"));
+    let admin = || needs("admin");
+    let cluster_admin = || needs(CLUSTER_ADMIN);
+    let monitor = || needs("monitor cluster");
     vec![
         ("GET /v1/cluster", NONE, monitor()),
         ("GET /v1/status", NONE, monitor()),
@@ -390,7 +400,8 @@ fn attempt_socket(server: &Server, who: Who<'_>, line: &str, frame: &str, on_ope
 }
 
 fn check_all(cases: Vec<Case>) {
-    let (server, mut found) = (Server::start(), Vec::new());
+    let server = Server::start();
+    let mut found = Vec::new();
     let port = server.address().rsplit_once(':').expect("a port").1.to_owned();
     for (number, (template, body, rule)) in cases.iter().enumerate() {
         let presence = server.admin("GET", "/v1/presence", NONE)["up_to"].to_string();

@@ -20,7 +20,8 @@ fn sender_cannot_read_await_or_replace_the_job_of_another() {
         server.send(token, "POST", "/v1/messages", &message).json()
     };
     let id = send(&ann, json!({ "wait": { "expects": 1 } }))["message_id"].take();
-    let (job, path) = (json!({ "queue": "jobs", "id": id }), format!("/v1/queues/jobs/jobs/{id}"));
+    let job = json!({ "queue": "jobs", "id": id });
+    let path = format!("/v1/queues/jobs/jobs/{id}");
     let dead = send(&ann, json!({}))["message_id"].take();
     let lease = server.admin("POST", "/v1/queues/jobs/receive?wait=25", Value::Null)["messages"][0]["lease"].take();
     server.admin("POST", &format!("/v1/leases/{}/nack", lease.as_str().expect("a lease")), json!({ "reason": SECRET }));

@@ -109,9 +109,18 @@ fn consumer_of(fixture: &Fixture) -> Id {
 
 #[rustfmt::skip]
 fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)> {
-    let (name, queue, topic, server, request_id) = (&*names.client, &*names.queue, &*names.topic, &*fixture.server, names.request_id);
-    let (producer, registration, epoch, consumer) = (Id(fixture.producer), Id(fixture.registration), Epoch(fixture.epoch), consumer_of(fixture));
-    let (sequence, confirmed, started) = (Sequence(1), Sequence(0), Tag(0));
+    let name = &*names.client;
+    let queue = &*names.queue;
+    let topic = &*names.topic;
+    let server = &*fixture.server;
+    let request_id = names.request_id;
+    let producer = Id(fixture.producer);
+    let registration = Id(fixture.registration);
+    let epoch = Epoch(fixture.epoch);
+    let consumer = consumer_of(fixture);
+    let sequence = Sequence(1);
+    let confirmed = Sequence(0);
+    let started = Tag(0);
     let send = |to| Command::SendWithOptions { producer, sequence, confirmed, to, options: SendOptions::default() };
     let ack_and_send = |ack| {
         let result = ResultHeader { to: Address::Queue(names.target.clone()), options: SendOptions::default(), content_bytes: 1 };
@@ -138,7 +147,8 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
     let dependent = send(Target::Job(Arc::new(JobTarget { wait, ..JobTarget::new(names.target.clone()) })));
     let dependent = (Input::Command(dependent, vec![0]), needs("manage client:{name}, send queue:{target}, send queue:{queue}").unless("consume queue:{queue}"));
     let reply_to = (Input::Command(send(Target::Queue(queue)), with_reply_to), needs("manage client:{name}, send queue:{queue}, send client:elsewhere"));
-    let (manage, subscribe) = (|| needs("manage client:{name}"), || needs("manage client:{name}, subscribe topic:{topic}"));
+    let manage = || needs("manage client:{name}");
+    let subscribe = || needs("manage client:{name}, subscribe topic:{topic}");
     let subscription = SessionSubscription { includes_parent: false, when_full: WhenFull::Skip, is_at_most_once: false, options: 0 };
     let subscribe_session = |source| Command::UpdateSession { request_id, producer, change: SessionChange::Subscribe { source, subscription, replay: Replay::Never } };
     let others = [
@@ -193,13 +203,24 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
 
 #[rustfmt::skip]
 fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)> {
-    let (client, queue, topic, cursor) = (|| names.client.clone(), || names.queue.clone(), || names.topic.clone(), || names.cursor.clone());
-    let (user, role, namespace, new) = (|| names.user.clone(), || names.role.clone(), || names.namespace.clone(), || names.new.clone());
-    let (manage, manage_topic, subscribe) = (|| needs("manage queue:{queue}"), || needs("manage topic:{topic}"), || needs("subscribe topic:{topic}"));
-    let (admin, cluster_admin) = (|| needs("admin"), || needs(CLUSTER_ADMIN));
+    let client = || names.client.clone();
+    let queue = || names.queue.clone();
+    let topic = || names.topic.clone();
+    let cursor = || names.cursor.clone();
+    let user = || names.user.clone();
+    let role = || names.role.clone();
+    let namespace = || names.namespace.clone();
+    let new = || names.new.clone();
+    let manage = || needs("manage queue:{queue}");
+    let manage_topic = || needs("manage topic:{topic}");
+    let subscribe = || needs("subscribe topic:{topic}");
+    let admin = || needs("admin");
+    let cluster_admin = || needs(CLUSTER_ADMIN);
     let to_target = || RetrySetting::DeadLetterQueue(Some(names.target.clone()));
     let move_to_target = || needs("manage queue:{queue}, consume queue:{queue}, send queue:{target}");
-    let (registration, epoch, hash) = (Id(fixture.registration), Epoch(fixture.epoch), TokenHash([9; 32]));
+    let registration = Id(fixture.registration);
+    let epoch = Epoch(fixture.epoch);
+    let hash = TokenHash([9; 32]);
     let schedule = || names.schedule.clone();
     let rarely = |to| Box::new(Schedule::new(Timing::Interval { every_ms: 300_000_000_000 }, to, ""));
     let operations = [
@@ -272,10 +293,19 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
 
 #[rustfmt::skip]
 fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)> {
-    let (client, queue, topic, user) = (|| names.client.clone(), || names.queue.clone(), || names.topic.clone(), || names.user.clone());
-    let (monitor_client, monitor_queue, monitor_topic) = (|| needs("monitor client:{name}"), || needs("monitor queue:{queue}"), || needs("monitor topic:{topic}"));
-    let (admin, cluster_admin, monitor) = (|| needs("admin"), || needs(CLUSTER_ADMIN), || needs("monitor cluster"));
-    let (request_id, limit, server) = (names.request_id, 500, || names.nowhere.clone());
+    let client = || names.client.clone();
+    let queue = || names.queue.clone();
+    let topic = || names.topic.clone();
+    let user = || names.user.clone();
+    let monitor_client = || needs("monitor client:{name}");
+    let monitor_queue = || needs("monitor queue:{queue}");
+    let monitor_topic = || needs("monitor topic:{topic}");
+    let admin = || needs("admin");
+    let cluster_admin = || needs(CLUSTER_ADMIN);
+    let monitor = || needs("monitor cluster");
+    let request_id = names.request_id;
+    let limit = 500;
+    let server = || names.nowhere.clone();
     let requests = [
         (Request::Ping(7), needs("")),
         (Request::Flush, needs("")),
@@ -429,7 +459,9 @@ fn attempt(server: &Server, who: Who<'_>, input: Input<'_>, on_open: &dyn Fn()) 
 type Cases = for<'a> fn(&'a Fixture, &'a Names) -> Vec<(Input<'a>, Rule)>;
 
 fn check_all(cases: Cases) {
-    let (server, placeholder, mut found) = (Server::start(), Fixture::placeholder(), Vec::new());
+    let server = Server::start();
+    let placeholder = Fixture::placeholder();
+    let mut found = Vec::new();
     for (number, (input, rule)) in cases(&placeholder, &Names::of(&placeholder, 0)).into_iter().enumerate() {
         let presence =
             server.admin("GET", "/v1/presence", serde_json::Value::Null)["up_to"].as_u64().expect("a cursor");

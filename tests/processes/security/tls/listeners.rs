@@ -68,7 +68,8 @@ async fn each_listener_has_its_own_protocols_and_logins() {
 
     let stranger = ClientTls::new().ca_file(cluster.path("ca.pem"));
     let device = |name: &str| stranger.clone().identity_files(cluster.path(name), cluster.path("leaf.key"));
-    let (sensor, revoked) = (device("version-1.pem"), device("revoked.pem"));
+    let sensor = device("version-1.pem");
+    let revoked = device("revoked.pem");
     assert!(logs_in(as_user, Some(&sensor), None).await);
     assert!(logs_in(as_user, Some(&sensor), Some("ignored")).await);
     assert!(logs_in(with_password, Some(&sensor), password).await);

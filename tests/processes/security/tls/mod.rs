@@ -27,7 +27,8 @@ fn issue(cluster: &SecureCluster, ca: &str, stem: &str, usages: &[Usage], expire
     let signer = cluster.read(&format!("ca-keys/{ca}-ca.pem"));
     let (ca_key, ca_certificate) = signer.split_at(signer.find("-----BEGIN CERTIFICATE").unwrap());
     let issuer = Issuer::from_ca_cert_pem(ca_certificate, KeyPair::from_pem(ca_key).unwrap()).unwrap();
-    let (mut params, key) = (CertificateParams::new(["127.0.0.1".to_owned()]).unwrap(), KeyPair::generate().unwrap());
+    let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    let key = KeyPair::generate().unwrap();
     params.distinguished_name.push(DnType::CommonName, "admin");
     params.extended_key_usages = usages.to_vec();
     params.not_after = rcgen::date_time_ymd(expires_in_year, 1, 1);
@@ -42,7 +43,8 @@ fn identity(cluster: &SecureCluster, stem: &str) -> ClientTls {
 /// Returns why a client with `tls` cannot connect.
 async fn tls_error(cluster: &SecureCluster, tls: ClientTls) -> TlsError {
     let mut settings = cluster.settings();
-    (settings.tls, settings.timeout) = (Some(tls), TIMEOUT);
+    settings.tls = Some(tls);
+    settings.timeout = TIMEOUT;
     match Client::connect_with(settings).await {
         Err(Error::Tls { error, .. }) => error,
         other => panic!("expected a TLS error, got {:?}", other.map(drop)),
@@ -227,7 +229,8 @@ async fn retiring_a_ca_closes_the_connections_that_it_authenticated() {
     let cluster = SecureCluster::start(1, "");
     cluster.run("cert issue client admin").ok();
     let mut settings = cluster.settings();
-    (settings.tls, settings.credentials) = (Some(identity(&cluster, "clients/admin")), None);
+    settings.tls = Some(identity(&cluster, "clients/admin"));
+    settings.credentials = None;
     let client = Client::connect_with(settings).await.unwrap();
     cluster.run("cert rotate-ca client").ok();
     cluster.wait_for_log("a", "reloaded the TLS files");

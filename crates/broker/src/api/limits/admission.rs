@@ -77,7 +77,8 @@ impl Broker {
     /// Gives this handle's connection a client's slot, after it has presented valid credentials.
     /// If there is none, a user who `is_operator` gets one of those that are reserved for monitoring.
     pub(crate) fn mark_authenticated(&self, is_operator: bool) -> Result<(), ErrorCode> {
-        let (holder, extra) = (self.holder(), &self.0.extra_slots);
+        let holder = self.holder();
+        let extra = &self.0.extra_slots;
         let reserved = || {
             let has_share = extra.used_by(holder.account()?) < EXTRA_CONNECTIONS_PER_OPERATOR;
             (is_operator && has_share && self.accepts_monitoring()).then(|| extra.try_acquire_slot(holder))?

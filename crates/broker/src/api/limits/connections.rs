@@ -148,7 +148,8 @@ impl Broker {
     /// Counts a new connection from `peer` (`host:port`). Returns `None` if it must be dropped without even an error
     /// reply, to keep file descriptors free for the WAL.
     pub fn admit_connection(&self, peer: &str, port: Port) -> Option<ConnectionPermit> {
-        let (shared, holder) = (&self.0, Holder::new(peer));
+        let shared = &self.0;
+        let holder = Holder::new(peer);
         let admission = if self.settings().auth.is_some() {
             let pool = match port {
                 Port::Clients | Port::Listener(_) => &shared.unauthenticated_slots,

@@ -49,15 +49,19 @@ impl Bucket {
         let mut debtors = self.debts.len() as f64;
         self.debts.retain_mut(|(_, debt)| {
             let paid = debt.min(earned / debtors);
-            (*debt, earned, debtors) = (*debt - paid, earned - paid, debtors - 1.0);
+            *debt -= paid;
+            earned -= paid;
+            debtors -= 1.0;
             *debt > 0.0
         });
-        (self.balance, self.updated) = ((self.balance + earned).min(rate), now.max(self.updated));
+        self.balance = (self.balance + earned).min(rate);
+        self.updated = now.max(self.updated);
     }
 
     fn try_take(&mut self, user: Principal, rate: f64, messages: f64) -> Result<(), Duration> {
         let own = self.debts.iter().position(|(debtor, _)| *debtor == user);
-        let (debt, others) = (own.map_or(0.0, |at| self.debts[at].1), self.debts.len() - usize::from(own.is_some()));
+        let debt = own.map_or(0.0, |at| self.debts[at].1);
+        let others = self.debts.len() - usize::from(own.is_some());
         let may_borrow = (others > 0 || self.last_user != user) && others < DEBTORS_MAX;
         let credit = if may_borrow { (rate / (others.max(1) + 1) as f64).max(1.0) } else { 0.0 };
         let missing = 1.0 + debt - self.balance - credit;
@@ -65,7 +69,8 @@ impl Bucket {
             return Err(Duration::from_millis((missing / rate * 1000.0).ceil().max(1.0) as u64));
         }
         let borrowed = (messages - self.balance).max(0.0);
-        (self.balance, self.last_user) = ((self.balance - messages).max(0.0), user);
+        self.balance = (self.balance - messages).max(0.0);
+        self.last_user = user;
         match own {
             Some(at) => self.debts[at].1 += borrowed,
             None => self.debts.extend((borrowed > 0.0).then_some((user, borrowed))),
@@ -102,7 +107,8 @@ impl NamespaceUsage {
     /// How long to wait at least. Nothing was taken.
     pub fn try_send(&self, account: Account, rate: u64, messages: u64, now: Instant) -> Result<(), Duration> {
         let Account { namespace, user } = account;
-        let (mut buckets, rate) = (self.buckets.lock(), rate.max(1) as f64);
+        let mut buckets = self.buckets.lock();
+        let rate = rate.max(1) as f64;
         if !buckets.contains_key(&namespace) {
             // A namespace can be deleted or lose its quota. After this long, any debt has been paid.
             let idle_max =
@@ -146,7 +152,8 @@ mod tests {
 
     #[test]
     fn bucket_holds_one_second_and_a_large_run_leaves_a_debt() {
-        let (usage, start) = (NamespaceUsage::default(), restante_runtime::now());
+        let usage = NamespaceUsage::default();
+        let start = restante_runtime::now();
         let send = |namespace, messages, ms| {
             usage.try_send(Account::numbered(namespace, 1), 4, messages, start + Duration::from_millis(ms))
         };
@@ -161,7 +168,8 @@ mod tests {
     #[test]
     fn greedy_user_gets_only_the_rate_that_others_leave() {
         for run in [1, 500] {
-            let (usage, start) = (NamespaceUsage::default(), restante_runtime::now());
+            let usage = NamespaceUsage::default();
+            let start = restante_runtime::now();
             let send = |user, messages, ms| {
                 usage.try_send(Account::numbered(1, user), 100, messages, start + Duration::from_millis(ms))
             };

@@ -139,7 +139,8 @@ impl RequestSession {
     /// The net effect of a command that has about `bytes` bytes with its content. It may lock the state, but not for an
     /// ordinary send or an ack.
     pub(super) fn net_effect(&self, command: &Command<'_>, bytes: usize) -> NetEffect {
-        let (namespace, bytes) = (self.namespace(), bytes as u64);
+        let namespace = self.namespace();
+        let bytes = bytes as u64;
         let adds = NetEffect::Adds(limits::DESTINATION_COST_BYTES + bytes);
         match command {
             Command::SendWithOptions { to: Target::AckAndSend(operation), .. } if operation.results.is_empty() => {
@@ -210,7 +211,8 @@ impl RequestSession {
 
     /// Whether the session of `producer` can subscribe to `source` without a new queue or filter.
     fn is_existing_source(&self, producer: ProducerId, source: &Source) -> bool {
-        let (state, namespace) = (self.state(), self.namespace());
+        let state = self.state();
+        let namespace = self.namespace();
         let Source::Topics(filter) = source else {
             return source
                 .queue()

@@ -52,8 +52,12 @@ impl RequestSession {
         for _ in 0..MAX_ATTEMPTS {
             // A lookup could fail although the registration has taken effect, and a new client has nothing to look up.
             if let Some(registration) = self.register_at(name, &at, assigned_server.is_some()).await? {
-                let (name, last_seen) = (name.clone(), self.state().time());
-                let (online, backlog, backlog_bytes, producers) = Default::default();
+                let name = name.clone();
+                let last_seen = self.state().time();
+                let online = Default::default();
+                let backlog = Default::default();
+                let backlog_bytes = Default::default();
+                let producers = Default::default();
                 let client =
                     ClientInfo { name, registration, server: at, online, last_seen, backlog, backlog_bytes, producers };
                 return Ok((client, true));
@@ -143,7 +147,9 @@ impl RequestSession {
         assigned: &Name,
         instead_of: Option<&Name>,
     ) -> Result<(), RequestError> {
-        let (name, server, instead_of) = (name.clone(), assigned.clone(), instead_of.cloned());
+        let name = name.clone();
+        let server = assigned.clone();
+        let instead_of = instead_of.cloned();
         self.operate(Operation::AssignServer { name, server, instead_of }).await.map(drop)
     }
 

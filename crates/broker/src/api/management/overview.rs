@@ -62,7 +62,8 @@ struct Ranking<'a> {
 
 impl<'a> Ranking<'a> {
     fn new(query: &'a OverviewQuery, count: usize, now: Time) -> Self {
-        let (first, to_read) = (Smallest::new(count), Smallest::new(limits::OVERVIEW_AGE_READS_MAX));
+        let first = Smallest::new(count);
+        let to_read = Smallest::new(limits::OVERVIEW_AGE_READS_MAX);
         Self { query, now, sums: Overview::default(), first, to_read }
     }
 
@@ -74,7 +75,8 @@ impl<'a> Ranking<'a> {
         if !is_match {
             return;
         }
-        let (received, acked) = (item.rates.received_per_minute, item.rates.acked_per_minute);
+        let received = item.rates.received_per_minute;
+        let acked = item.rates.acked_per_minute;
         sums.total += 1;
         sums.depth = sums.depth.saturating_add(item.depth);
         sums.rates.received_per_minute = sums.rates.received_per_minute.saturating_add(received);
@@ -120,7 +122,8 @@ pub(in crate::api) async fn overview(
     query: &OverviewQuery,
     now: Time,
 ) -> Result<Overview, ScanError> {
-    let (listing, offset) = (query.listing, query.offset.min(limits::OVERVIEW_OFFSET_MAX) as usize);
+    let listing = query.listing;
+    let offset = query.offset.min(limits::OVERVIEW_OFFSET_MAX) as usize;
     let limit = (query.limit as usize).clamp(1, limits::QUERY_RESULTS_MAX);
     let mut ranking = Ranking::new(query, offset + limit, now);
     scanner.run(Scan::summaries(grants, listing, query.name.as_ref(), now, |item| ranking.add(&item))).await?;

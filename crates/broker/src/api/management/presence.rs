@@ -49,7 +49,8 @@ impl RequestSession {
             };
             let needs_resync = {
                 let registry = node.registry.lock();
-                let (is_available, known) = (registry.unavailable.is_none(), registry.journal.since(&grants, since));
+                let is_available = registry.unavailable.is_none();
+                let known = registry.journal.since(&grants, since);
                 match known {
                     Some(changed @ PresenceChanges { events: Some(_), .. }) => return changed,
                     None if remaining.is_zero() || !is_available => {

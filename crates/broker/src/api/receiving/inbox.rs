@@ -207,13 +207,15 @@ impl RequestSession {
             Some(_) => self.node.replica.settings.max_reply(),
             None => limits::HTTP_SMALL_BYTES + pool.share(),
         };
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for size in pending.iter().flat_map(|run| run.deliveries.sizes()) {
             let total = bytes + size as usize + limits::DELIVERY_BYTES_MAX;
             if count > 0 && total > max {
                 break;
             }
-            (count, bytes) = (count + 1, total);
+            count += 1;
+            bytes = total;
         }
         truncate_messages(pending, count);
         self.reserve_messages(pending).await
@@ -406,13 +408,15 @@ impl RequestSession {
         if consumer.is_some_and(|consumer| consumer.epoch == epoch && consumer.kind == ConsumerKind::Session) {
             return Err(RequestError::Rejected(ErrorCode::AttachedBySession));
         }
-        let (request_id, delivered) = (new_request_id(), delivered.map(|offset| offset.0));
+        let request_id = new_request_id();
+        let delivered = delivered.map(|offset| offset.0);
         self.propose(&Command::Detach { request_id, consumer: registration, epoch, delivered }).await.map(drop)
     }
 
     /// Detaches a consumer without waiting for the result. If the command is lost, the next attach fences the consumer.
     pub fn detach_in_background(&self, registration: RegistrationId, epoch: Epoch, delivered: Offset) {
-        let (request_id, delivered) = (new_request_id(), Some(delivered.0));
+        let request_id = new_request_id();
+        let delivered = Some(delivered.0);
         self.propose_and_forget(&Command::Detach { request_id, consumer: registration, epoch, delivered });
     }
 

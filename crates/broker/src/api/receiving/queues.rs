@@ -106,7 +106,8 @@ impl Drop for Unclaimed {
     fn drop(&mut self) {
         if !self.tags.is_empty() {
             let settlements = self.tags.iter().map(|tags| (*tags, Settlement::Return)).collect();
-            let (request_id, consumer) = (new_request_id(), self.consumer);
+            let request_id = new_request_id();
+            let consumer = self.consumer;
             self.registry.propose_and_forget(
                 &self.author,
                 &Command::Settle { request_id, consumer, started: Tag(0), settlements, prefetch: None },
@@ -137,7 +138,9 @@ impl RequestSession {
         let wanted = if options.max_messages == 0 { limits::HTTP_INBOX_MESSAGES_MAX } else { options.max_messages };
         while let Some(claim) = self.wait_for_ready(queue, wanted, deadline).await? {
             // The task outlives a request that is cancelled, and then releases the leases by dropping its result.
-            let (session, name, options) = (self.renew()?, queue.clone(), options.clone());
+            let session = self.renew()?;
+            let name = queue.clone();
+            let options = options.clone();
             let leasing = runtime::spawn(async move { session.lease(&name, claim, options, None).await });
             let leases = leasing.await.map_err(|_| RequestError::Unknown)??;
             let received = self.with_new_deadline().load_leases(leases).await?;
@@ -173,9 +176,11 @@ impl RequestSession {
         wanted: usize,
         deadline: Instant,
     ) -> Result<Option<Claim>, RequestError> {
-        let (registry, address) = (&self.node.registry, Address::Queue(queue.clone()));
+        let registry = &self.node.registry;
+        let address = Address::Queue(queue.clone());
         loop {
-            let (is_last, (max_messages, _)) = (self.must_answer(deadline), self.response_limits());
+            let is_last = self.must_answer(deadline);
+            let (max_messages, _) = self.response_limits();
             let change = {
                 let state = self.state();
                 let id =
@@ -203,7 +208,8 @@ impl RequestSession {
         connection: Option<ConnectionId>,
     ) -> Result<Unclaimed, RequestError> {
         let ReceiveOptions { lease_ms, label, .. } = options;
-        let (request_id, max_messages) = (new_request_id(), claim.messages as u32);
+        let request_id = new_request_id();
+        let max_messages = claim.messages as u32;
         let max_bytes = self.response_limits().1 as u32;
         let command = Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms, label, connection };
         let Response::Attached(Attached { link: ConsumerLink { consumer, .. }, lease_ms, .. }) =
@@ -220,7 +226,8 @@ impl RequestSession {
 
     /// Loads the messages of new leases. Those past their TTL are released instead, which expires them.
     async fn load_leases(&self, mut leases: Unclaimed) -> Result<Option<Received>, RequestError> {
-        let (consumer, clock) = (leases.consumer, &self.node.replica.clock);
+        let consumer = leases.consumer;
+        let clock = &self.node.replica.clock;
         while !self.is_expired() {
             let leased = |state: &StateMachine| state.leased(consumer, Tag(1), usize::MAX, usize::MAX);
             let Some(mut runs) = self.read_state(leased).await? else { continue };
@@ -231,7 +238,8 @@ impl RequestSession {
             let Some(runs) = self.load_runs(MessageList::Leases(consumer), runs).await? else { continue };
             leases.tags = expired;
             trace::delivered(consumer, &runs);
-            let (newest, mut messages) = (runs.last().map(|run| run.visible_since), Vec::new());
+            let newest = runs.last().map(|run| run.visible_since);
+            let mut messages = Vec::new();
             for run in runs {
                 let tags = (run.tag.0..).map(Tag);
                 let Some((run, contents)) = into_contents(run) else { continue };

@@ -49,7 +49,8 @@ impl RequestSession {
     /// unless this server knows the inbox and the caller may consume from it.
     pub fn open_stream(&self, (consumer, epoch): (RegistrationId, Epoch)) -> OnlineGuard {
         let link = ConsumerLink { consumer, epoch, connection: 0 };
-        let (registry, grants) = (self.node.registry.clone(), self.caller.grants());
+        let registry = self.node.registry.clone();
+        let grants = self.caller.grants();
         // Holding the state lock ensures that the registry sees every later change of presence.
         let state = self.state();
         let inbox = state.consumer(consumer).filter(|inbox| {
@@ -57,7 +58,8 @@ impl RequestSession {
         });
         if let Some(inbox) = &inbox {
             let is_known = inbox.online && inbox.epoch == epoch && inbox.server == self.node.replica.me.name;
-            let (author, name) = (self.author().clone(), inbox.name.clone());
+            let author = self.author().clone();
+            let name = inbox.name.clone();
             registry.open_stream(link, Streams { count: 1, author, name, request_id: new_request_id() }, is_known);
         }
         OnlineGuard { registry, link: inbox.map(|_| link) }

@@ -26,7 +26,8 @@ fn plan(state: &StateMachine, grants: &Grants, query: &Query) -> std::io::Result
         Ok(None) | Err(restante_state::RequestError::Rejected(_)) => return Ok(None),
         Err(restante_state::RequestError::Read(error)) => return Err(error),
     };
-    let (mut ahead, mut after) = (Vec::new(), page.object.last);
+    let mut ahead = Vec::new();
+    let mut after = page.object.last;
     while ahead.len() < READ_AHEAD_OBJECTS
         && let Some(object) = state.object_after(page.log, after)?
     {
@@ -72,7 +73,8 @@ impl RequestSession {
                 format!("the server {} has no --object-store; give it that of the others", self.node.replica.me.name);
             return Err(RequestError::Rejected(ErrorCode::ObjectUnreadable { reason }));
         };
-        let (cache, name) = (&self.node.object_cache, TopicName { log: page.log, object: page.object });
+        let cache = &self.node.object_cache;
+        let name = TopicName { log: page.log, object: page.object };
         let download = cache.fetch(&objects.store, name, &ahead).ok_or(RequestError::Busy)?;
         match self.with_deadline(download).await {
             Ok(Ok(object)) => Ok(Some((page, object))),

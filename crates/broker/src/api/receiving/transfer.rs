@@ -81,7 +81,8 @@ impl Caller {
     /// Starts a large transfer to or from `consumers`. It does nothing for those that are not this caller's queue consumers,
     /// or below feature level 3.
     pub fn start_transfer(&self, consumers: &[ConsumerId]) -> Transfer {
-        let (arrival, node) = (Arc::default(), self.broker().0.process.node());
+        let arrival = Arc::default();
+        let node = self.broker().0.process.node();
         let renewals = consumers.iter().filter_map(|&consumer| {
             let replica = &node.as_ref()?.replica;
             replica.check_feature_level(FeatureLevel::V0_3).ok()?;

@@ -144,13 +144,15 @@ impl Connection {
     }
 
     async fn attach(&mut self, name: &str) -> Reply {
-        let (expected, resumes) = (Epoch(0), None);
+        let expected = Epoch(0);
+        let resumes = None;
         self.ask(Attach { resumes, ..Attach::inbox(2, name, "a", 8) }.at(expected)).await
     }
 
     /// The next `count` outcomes, and the permissions that the denials before them named.
     async fn outcomes(&mut self, count: usize) -> (Vec<SendOutcome>, Vec<String>) {
-        let (mut all, mut denials) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut denials = Vec::new();
         while all.len() < count {
             match self.next().await {
                 Reply::PublishAcks { outcomes, .. } => {
@@ -169,7 +171,8 @@ const DENIED: SendOutcome = SendOutcome::Rejected(SendRejection::PermissionDenie
 #[tokio::test(start_paused = true)]
 async fn not_even_an_administrator_can_submit_the_commands_of_servers() {
     let server = start().await;
-    let (user, hash) = (name("admin"), TokenHash([2; 32]));
+    let user = name("admin");
+    let hash = TokenHash([2; 32]);
     let changes = [
         AccessChange::SetPasswordHash { user: user.clone(), hash: None },
         AccessChange::AddToken { hash, kind: TokenKind::Api { user, description: String::new() }, expires_at: None },
@@ -212,7 +215,8 @@ async fn amqp_user_and_route_cannot_be_forged() {
     until(async || server.session().state().feature_level() >= FeatureLevel::V0_3).await;
     let alice = user(&server.caller, "alice", &["send queue:jobs", "publish exchange:amq.topic"]).await;
     let relay = user(&server.caller, "relay", &["send queue:*", "publish exchange:*"]).await;
-    let (queue, exchange) = (|| Target::Queue("jobs"), || Target::Exchange("amq.topic"));
+    let queue = || Target::Queue("jobs");
+    let exchange = || Target::Exchange("amq.topic");
     for (caller, to, header, value, lacks) in [
         (&alice, queue(), "amqp-user-id", "alice", ""),
         (&alice, queue(), "amqp-user-id", "default/alice", ""),
@@ -291,13 +295,12 @@ async fn ids_of_another_user_neither_leak_nor_disturb() {
     let producer = owner.open_producer("bob").await;
     assert!(matches!(owner.attach("bob").await, Reply::Attached { .. }));
     let to_bob = message(Recipients::Client(name("bob")), "pooled");
-    let (epoch, closed) = (Epoch(1), RequestError::Producer(SendFailure::ProducerClosed));
+    let epoch = Epoch(1);
+    let closed = RequestError::Producer(SendFailure::ProducerClosed);
 
     let elsewhere = tenant(&server, Vec::new()).await;
-    let (eve, namesake) = (
-        user(&server.caller, "eve", &["send client:*", "manage topic:news"]).await,
-        user(&elsewhere, "bob", &all).await,
-    );
+    let eve = user(&server.caller, "eve", &["send client:*", "manage topic:news"]).await;
+    let namesake = user(&elsewhere, "bob", &all).await;
     for (other, shares_namespace) in [(eve, true), (namesake, false)] {
         // Its session is newer than the owner's, so it would take over any route that it shared.
         let mut connection = Connection::open(&other);
@@ -338,7 +341,8 @@ async fn users_with_the_same_request_id_or_sender_get_their_own_results() {
     let server = start().await;
     let alice = user(&server.caller, "alice", &["send queue:jobs"]).await;
     let bob = user(&server.caller, "bob", &["send queue:jobs"]).await;
-    let (mut first, mut second) = (Connection::open(&alice), Connection::open(&bob));
+    let mut first = Connection::open(&alice);
+    let mut second = Connection::open(&bob);
     let (ours, theirs) = tokio::join!(first.open_producer("anonymous"), second.open_producer("anonymous"));
     assert_ne!(ours, theirs);
     for caller in [&alice, &bob] {
@@ -362,7 +366,8 @@ async fn gained_permission_applies_at_once_and_a_lost_one_closes_the_pipeline() 
     grant(&server.caller, "bob", ListChange::Add, "consume client:${user}").await;
     assert!(matches!(connection.attach("bob").await, Reply::Attached { .. }));
 
-    let (waiting, inbox) = (session(&bob), name("bob"));
+    let waiting = session(&bob);
+    let inbox = name("bob");
     let (polled, ()) =
         tokio::join!(waiting.peek(&inbox, PeekOptions { wait: LONG, ..PeekOptions::default() }), async {
             server.polled().await;
@@ -396,7 +401,8 @@ async fn caller_is_revoked_when_its_token_expires_or_its_user_is_disabled() {
 async fn renewed_caller_outlasts_its_first_token() {
     let server = start().await;
     user(&server.caller, "bob", &[]).await;
-    let (token, admin) = (new_token(), session(&server.caller));
+    let token = new_token();
+    let admin = session(&server.caller);
     admin.create_token(new_request_id(), &name("bob"), &token, String::new(), None).await.unwrap();
     let bob = log_in(&server.caller, "bob", Some(Timestamp(runtime::unix_millis() + 200))).await;
     assert_eq!(bob.renew(Credentials::Token(admin_token())).await, Err(ErrorCode::PermissionsChanged));
@@ -430,7 +436,8 @@ async fn indirect_routes_to_messages_need_the_permissions_of_direct_ones() {
 #[tokio::test(start_paused = true)]
 async fn subscriber_moves_and_deletes_only_its_own_cursors() {
     let server = start().await;
-    let (topic, cursor) = (|| name("news"), || name("mine"));
+    let topic = || name("news");
+    let cursor = || name("mine");
     let retain = Operation::SetRetention { topic: topic(), retention: Some(Retention::default()) };
     server.session().operate(retain).await.unwrap();
     let alice = user(&server.caller, "alice", &["subscribe topic:news"]).await;
@@ -446,7 +453,8 @@ async fn subscriber_moves_and_deletes_only_its_own_cursors() {
 #[tokio::test(start_paused = true)]
 async fn only_a_password_login_makes_its_own_tokens_and_changes_its_password() {
     let server = start().await;
-    let (bob, password) = (name("bob"), || Some(Secret::new("correct horse")));
+    let bob = name("bob");
+    let password = || Some(Secret::new("correct horse"));
     let by_token = user(&server.caller, "bob", &[]).await;
     server.session().set_password(1, &bob, password()).await.unwrap();
     let credentials = Credentials::Password { user: "bob".to_owned(), password: Secret::new("correct horse") };

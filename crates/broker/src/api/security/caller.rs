@@ -190,7 +190,8 @@ fn enter(
         Some(Err(_)) => return Err(ErrorCode::Unauthenticated(AuthFailure::OtherNamespace)),
     };
     let who = Who::new(&state, standing.grants.actor(), remote);
-    let (revision, index) = (state.access_revision(), state.applied());
+    let revision = state.access_revision();
+    let index = state.applied();
     Ok((Current { standing, node: Arc::downgrade(node), revision, index, revoked: None, renewed: None }, who))
 }
 
@@ -247,7 +248,8 @@ impl Caller {
                 ErrorCode::Busy
             }
         })?;
-        let (before, now) = (self.standing(Some(&node))?, node.replica.clock.utc());
+        let before = self.standing(Some(&node))?;
+        let now = node.replica.clock.utc();
         let after =
             Standing::read(&node.replica.store.state_machine.lock(), Some(&login), self.0.author.namespace(), now);
         let grants = after.map_err(ErrorCode::Unauthenticated)?.grants;
@@ -260,7 +262,8 @@ impl Caller {
         }
         let mut current = self.0.current.lock();
         // No state has this revision, so the next check reads the new login's standing.
-        (current.renewed, current.revision) = (Some(Box::new(login)), u64::MAX);
+        current.renewed = Some(Box::new(login));
+        current.revision = u64::MAX;
         Ok(())
     }
 
@@ -358,7 +361,8 @@ impl Caller {
             let state = node.replica.store.state_machine.lock();
             let standing = Standing::read(&state, login, self.0.author.namespace(), now);
             let standing = standing.map(|it| it.in_session(self.0.session.get()));
-            (current.node, current.revision) = (Arc::downgrade(node), state.access_revision());
+            current.node = Arc::downgrade(node);
+            current.revision = state.access_revision();
             let since = std::mem::replace(&mut current.index, state.applied());
             drop(state);
             match standing {

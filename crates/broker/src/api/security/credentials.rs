@@ -61,7 +61,8 @@ impl RequestSession {
             let reason = "a token consists of rst_ and 64 random hexadecimal digits";
             return Err(RequestError::Rejected(ErrorCode::InvalidSetting(reason.to_owned())));
         }
-        let (hash, kind) = (hash_token(token), TokenKind::Api { user: user.clone(), description });
+        let hash = hash_token(token);
+        let kind = TokenKind::Api { user: user.clone(), description };
         let added =
             self.change_access(self.author(), request_id, AccessChange::AddToken { hash, kind, expires_at }).await;
         added.map(|()| hash.id())

@@ -40,7 +40,8 @@ impl RequestSession {
         let replica = &self.node.replica;
         let mut state = replica.store.state_machine.lock();
         let sender = state.producer(producer).filter(|it| it.principal == self.author().principal())?;
-        let (route, index) = (state.relay_recipients(sender.namespace, topic, budget)?, state.applied());
+        let route = state.relay_recipients(sender.namespace, topic, budget)?;
+        let index = state.applied();
         drop(state);
         let others = route.keys().copied().filter(|server| *server != replica.me.replica_id);
         if !self.node.relay_links.ensure_open(others) {
@@ -80,7 +81,9 @@ impl RequestSession {
 
     /// Routes and admits the leading runs of `messages`.
     fn relay_runs(&self, producer: ProducerId, messages: &[OutgoingMessage]) -> (LocalRuns, RemoteRuns) {
-        let (mut local, mut remote, mut fanout) = (LocalRuns::new(), RemoteRuns::new(), 0);
+        let mut local = LocalRuns::new();
+        let mut remote = RemoteRuns::new();
+        let mut fanout = 0;
         let mut budget = WorkBudget::for_relay();
         for messages in messages.chunk_by(|one, next| one.to == next.to) {
             let Some((run, mut route)) = self.route_relay(producer, messages, &mut budget) else { break };

@@ -133,7 +133,8 @@ impl RequestSession {
     /// Sends a message on the pooled producer that this server keeps for `sender`, which may be
     /// [`anonymous`](crate::anonymous). With an idempotency key, a retry through any server returns the first outcome.
     pub async fn send_pooled(&self, sender: &Name, message: &OutgoingMessage) -> Result<Sent, RequestError> {
-        let (messages, registry) = (std::slice::from_ref(message), &self.node.registry);
+        let messages = std::slice::from_ref(message);
+        let registry = &self.node.registry;
         self.check_sends(Request::SendAs(sender, messages), messages).await?;
         self.charge_rate(messages)?;
         let max_in_flight = u64::from(self.state().quotas().producer_max_in_flight);
@@ -230,7 +231,8 @@ impl RequestSession {
         message: &OutgoingMessage,
     ) -> Result<Sent, RequestError> {
         self.check_not_internal(producer)?;
-        let (send, messages) = (message.command(producer, sequence, confirmed), std::slice::from_ref(message));
+        let send = message.command(producer, sequence, confirmed);
+        let messages = std::slice::from_ref(message);
         self.check_sends(Request::Command(&send, &message.content), messages).await?;
         self.charge_rate(messages)?;
         self.send_on((producer, sequence, confirmed), message).await
@@ -329,9 +331,11 @@ impl RequestSession {
         // Those are logged in vain, so each round submits at most twice as many as the last one has completed.
         let mut window = sends.len();
         while outcomes.len() < sends.len() {
-            let (mut pending, mut capacity) = (Vec::new(), Ok(()));
+            let mut pending = Vec::new();
+            let mut capacity = Ok(());
             let mut index = outcomes.len();
-            let (start, end) = (index, sends.len().min(index + window));
+            let start = index;
+            let end = sends.len().min(index + window);
             while let Some((run, send)) =
                 leading_run(&sends[index..end], (producer, Sequence(first.0.saturating_add(index as u64)), confirmed))
             {
@@ -378,7 +382,8 @@ impl RequestSession {
     fn was_used_recently(&self, producer: ProducerId) -> bool {
         // Take the later of two estimates, because a needless entry is harmless.
         let now = self.node.replica.estimated_time().max(self.node.replica.clock.recent_time());
-        let (state, principal) = (self.state(), self.author().principal());
+        let state = self.state();
+        let principal = self.author().principal();
         let recent_ms = state.quotas().producer_idle_ms / 4;
         state
             .producer(producer)

@@ -103,10 +103,12 @@ impl JwksCache {
     }
 
     fn store(&self, result: Result<JwtKeySet, Box<dyn Error + Send + Sync>>) {
-        let (mut fetched, now) = (self.fetched.lock(), runtime::now());
+        let mut fetched = self.fetched.lock();
+        let now = runtime::now();
         let had_failed = fetched.outcome.replace((now, result.is_ok())).is_some_and(|(_, succeeded)| !succeeded);
         // The URL's query may hold a secret.
-        let (address, path) = (self.url.address(), self.url.0.path());
+        let address = self.url.address();
+        let path = self.url.0.path();
         match result {
             Ok(keys) => {
                 if had_failed || fetched.keys.as_ref().is_none_or(|(known, _)| *known != keys) {

@@ -65,7 +65,8 @@ impl JwtSettings {
         validation.set_audience(&[&self.audience]);
         validation.set_required_spec_claims(&["exp", "iss", "aud"]);
         // The library would read the system clock.
-        (validation.validate_exp, validation.validate_nbf) = (false, false);
+        validation.validate_exp = false;
+        validation.validate_nbf = false;
         let mut reason = "no key of this server has its `kid` and `alg`".to_owned();
         for key in keys.candidates(&header) {
             let error = match jsonwebtoken::decode::<Map<String, Value>>(token.expose(), key, &validation) {
@@ -207,7 +208,9 @@ impl JwtVerifier {
         }
         let has_failed_often = self.failures.lock().is_empty(&source.0, runtime::now());
         let worker = self.workers.acquire(has_failed_often).await?;
-        let (settings, used, token) = (self.settings.clone(), keys.clone(), token.clone());
+        let settings = self.settings.clone();
+        let used = keys.clone();
+        let token = token.clone();
         let claims = worker.run(move || settings.decode(&used, &token)).await.map(Arc::new);
         match &claims {
             Ok(claims) => self.verified.lock().insert(hash, (keys, claims.clone())),

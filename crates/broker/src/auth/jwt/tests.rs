@@ -70,7 +70,8 @@ fn every_algorithm_verifies_with_pem_and_jwks() {
                 settings().decode(keys, &token(name)).map(|claims| claims.user),
                 Ok(Name::new("alice").unwrap())
             );
-            let (valid, other) = (token(name), sign(SECRET, json!({ "sub": "admin" })));
+            let valid = token(name);
+            let other = sign(SECRET, json!({ "sub": "admin" }));
             let mut parts: Vec<_> = valid.expose().split('.').collect();
             parts[1] = other.expose().split('.').nth(1).unwrap();
             assert_invalid(settings().decode(keys, &Secret::new(parts.join("."))), "signature");
@@ -204,7 +205,8 @@ impl Network for Provider {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
         assert_eq!(address, "id.example.com:443");
         *self.fetches.lock() += 1;
-        let ((client, mut server), body) = (tokio::io::duplex(1 << 20), self.body.lock().clone());
+        let (client, mut server) = tokio::io::duplex(1 << 20);
+        let body = self.body.lock().clone();
         runtime::spawn(async move {
             let mut request = Vec::new();
             while server.read_buf(&mut request).await.is_ok_and(|bytes| bytes > 0) {
@@ -216,7 +218,9 @@ impl Network for Provider {
             }
         });
         let (reader, writer) = tokio::io::split(client);
-        let (reader, writer, peer) = (Box::new(reader), Box::new(writer), address.to_owned());
+        let reader = Box::new(reader);
+        let writer = Box::new(writer);
+        let peer = address.to_owned();
         Box::pin(async { Ok(Connection { reader, writer, peer, tls: None }) })
     }
 }
@@ -251,7 +255,8 @@ async fn new_key_is_fetched_at_once_and_a_removed_one_ends_with_the_next_refresh
 
 #[tokio::test(start_paused = true)]
 async fn unknown_key_ids_cause_one_fetch_per_second() {
-    let ((provider, cache), start) = (provider(&["ES256"]), runtime::now());
+    let (provider, cache) = provider(&["ES256"]);
+    let start = runtime::now();
     for _ in 0..3 {
         assert!(join_all((0..20).map(|_| knows(&cache, "EdDSA"))).await.iter().all(|known| *known == Some(false)));
     }
@@ -279,7 +284,8 @@ async fn known_keys_outlast_a_failing_provider_for_a_day() {
 async fn verified_token_is_checked_again_when_the_keys_change() {
     let (provider, _) = provider(&["EdDSA"]);
     let keys = JwtKeys::Jwks { url: format!("{ISSUER}/keys").parse().unwrap(), network: provider.clone() };
-    let (verifier, source) = (JwtVerifier::new(JwtSettings { keys, ..settings() }), Source::of("h:1"));
+    let verifier = JwtVerifier::new(JwtSettings { keys, ..settings() });
+    let source = Source::of("h:1");
     let first = verifier.claims(&token("EdDSA"), source).await.unwrap();
     assert!(Arc::ptr_eq(&first, &verifier.claims(&token("EdDSA"), source).await.unwrap()));
     *provider.body.lock() = Some(jwks(&["ES256"]));

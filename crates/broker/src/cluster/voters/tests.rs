@@ -90,7 +90,8 @@ fn settle(group: &mut Group) -> Result<(), TestCaseError> {
     for _ in 0..20 {
         let Some(Change { kind, voters }) = group.next_change() else { return Ok(()) };
         let healthy = |group: &Group| group.voters().filter(|it| it.is_caught_up).count();
-        let (before, limit) = (healthy(group), group.voters().count().max(group.max_voters));
+        let before = healthy(group);
+        let limit = group.voters().count().max(group.max_voters);
         for member in &mut group.members {
             let votes = voters.contains(&member.id);
             prop_assert!(member.votes || !votes || (member.is_caught_up && !member.is_retired));
@@ -133,7 +134,8 @@ proptest! {
         let mut zones: BTreeMap<_, (usize, usize)> = BTreeMap::new();
         for member in &group.members {
             let (servers, voters) = zones.entry(&member.zone).or_default();
-            (*servers, *voters) = (*servers + 1, *voters + usize::from(member.votes));
+            *servers += 1;
+            *voters += usize::from(member.votes);
         }
         let minority = (count - 1) / 2;
         if zones.values().map(|(servers, _)| minority.min(*servers)).sum::<usize>() >= count {

@@ -75,11 +75,23 @@ impl Cluster {
     pub fn with_voters(size: u64, voters: u64) -> Self {
         let settings = Settings::new(Name::new("a").unwrap(), "a:1", Vec::new());
         let server = |me| {
-            let (last_log, committed, applied, purged, acked, quorum_acked) = Default::default();
-            let (vote, leads, voters) = (Vote::new_committed(1, 0), me == 0, vec![(0..voters).collect()]);
+            let last_log = Default::default();
+            let committed = Default::default();
+            let applied = Default::default();
+            let purged = Default::default();
+            let acked = Default::default();
+            let quorum_acked = Default::default();
+            let vote = Vote::new_committed(1, 0);
+            let leads = me == 0;
+            let voters = vec![(0..voters).collect()];
             let raft = RaftView { vote, leads, voters, last_log, committed, applied, purged, acked, quorum_acked };
-            let (is_raft_blocked, impairments, writes, is_writing, leader, peers, requested_leader) =
-                Default::default();
+            let is_raft_blocked = Default::default();
+            let impairments = Default::default();
+            let writes = Default::default();
+            let is_writing = Default::default();
+            let leader = Default::default();
+            let peers = Default::default();
+            let requested_leader = Default::default();
             let view =
                 View { me, raft, is_raft_blocked, impairments, writes, is_writing, leader, peers, requested_leader };
             Server {
@@ -129,8 +141,9 @@ impl Cluster {
     }
 
     fn step(&mut self, id: ReplicaId) {
-        let (now, faults, Server { controller, view, verdict, probes }) =
-            (self.now, &self.faults, &mut self.servers[id as usize]);
+        let now = self.now;
+        let faults = &self.faults;
+        let Server { controller, view, verdict, probes } = &mut self.servers[id as usize];
         view.impairments.clear();
         if let Some(Fault::Has(impairment)) = faults.servers.get(&id) {
             view.impairments.insert(*impairment);
@@ -138,7 +151,10 @@ impl Cluster {
         view.is_writing = faults.has(id, Fault::StuckDisk);
         view.writes += u64::from(!view.is_writing);
         match view.followed().is_some_and(|leader| faults.reach(id, leader) == Reach::Full) {
-            true => (view.leader.answered_at, view.leader.answer_due) = (Some(now), None),
+            true => {
+                view.leader.answered_at = Some(now);
+                view.leader.answer_due = None;
+            }
             false => _ = view.leader.answer_due.get_or_insert(now),
         }
         let actions = controller.step(now, view);
@@ -146,7 +162,8 @@ impl Cluster {
         for probed in actions.probes.into_iter().filter(|probed| faults.reach(id, *probed) == Reach::Full) {
             view.peers.entry(probed).or_default().probes_answered += 1;
         }
-        (*verdict, view.requested_leader) = (actions.verdict, None);
+        *verdict = actions.verdict;
+        view.requested_leader = None;
         self.send_status(id);
         match actions.raft {
             Some(RaftAction::Heartbeat) => self.replicate(id),
@@ -165,14 +182,16 @@ impl Cluster {
     }
 
     fn send_status(&mut self, id: ReplicaId) {
-        let (now, status) = (self.now, Arc::new(self.servers[id as usize].verdict.status.clone()));
+        let now = self.now;
+        let status = Arc::new(self.servers[id as usize].verdict.status.clone());
         for other in self.reached_by(id, Reach::None) {
-            let (is_asked, asks) =
-                (self.faults.reach(other, id) > Reach::None, self.faults.reach(id, other) > Reach::None);
+            let is_asked = self.faults.reach(other, id) > Reach::None;
+            let asks = self.faults.reach(id, other) > Reach::None;
             let peer = self.view(other).peers.entry(id).or_default();
             peer.answered_at = if is_asked { Some(now) } else { peer.answered_at };
             if is_asked || asks {
-                (peer.status, peer.heard_at) = (Some(status.clone()), Some(now));
+                peer.status = Some(status.clone());
+                peer.heard_at = Some(now);
             }
         }
     }
@@ -184,12 +203,16 @@ impl Cluster {
     fn adopt(&mut self, id: ReplicaId, vote: Vote) {
         let view = self.view(id);
         if view.raft.vote != vote {
-            (view.raft.vote, view.raft.leads, view.leader) = (vote, false, LeaderSignals::default());
+            view.raft.vote = vote;
+            view.raft.leads = false;
+            view.leader = LeaderSignals::default();
         }
     }
 
     fn replicate(&mut self, id: ReplicaId) {
-        let (now, term, mut raft) = (self.now, self.view(id).term(), self.view(id).raft.clone());
+        let now = self.now;
+        let term = self.view(id).term();
+        let mut raft = self.view(id).raft.clone();
         if raft.last_log == raft.committed || raft.last_log.term < term {
             raft.last_log = LogPosition { term, index: raft.last_log.index + 1 };
         }
@@ -209,12 +232,15 @@ impl Cluster {
         followers
             .retain(|it| self.faults.reach(id, *it) == Reach::Full && !self.faults.has(id, Fault::CannotReplicate));
         if self.is_quorum(id, &followers) && self.faults.can_store(id) {
-            (raft.committed, raft.applied) = (raft.last_log, raft.last_log.index);
+            raft.committed = raft.last_log;
+            raft.applied = raft.last_log.index;
         }
         for follower in followers {
             raft.acked.insert(follower, raft.last_log);
             let copy = &mut self.view(follower).raft;
-            (copy.last_log, copy.committed, copy.applied) = (raft.last_log, raft.committed, raft.applied);
+            copy.last_log = raft.last_log;
+            copy.committed = raft.committed;
+            copy.applied = raft.applied;
         }
         self.view(id).raft = raft;
     }

@@ -57,7 +57,8 @@ fn could_serve(size: u64, faults: &Faults) -> bool {
 
 /// Runs the cluster until neither leadership nor clients move any more, and returns when they last did.
 fn settle(cluster: &mut Cluster) -> Duration {
-    let (began, mut changed_at) = (cluster.now, cluster.now);
+    let began = cluster.now;
+    let mut changed_at = cluster.now;
     let mut quiet_since = began;
     while cluster.now < quiet_since + QUIET_TIME {
         let before = (cluster.leadership(), cluster.serving());
@@ -142,7 +143,8 @@ fn equals_never_trade_places() {
     for impairment in [Drained, Damaged, DiskFull] {
         let mut cluster = cluster_with(&[0, 1, 2].map(|id| (id, Fault::Has(impairment))));
         settle(&mut cluster);
-        let (leadership, serving) = (cluster.leadership(), cluster.serving());
+        let leadership = cluster.leadership();
+        let serving = cluster.serving();
         cluster.run(SECOND * 600);
         assert_eq!((cluster.leadership(), serving), (leadership, vec![0, 1, 2]), "{impairment:?}");
     }
@@ -258,13 +260,18 @@ fn demoted_leader_hands_over() {
 fn one_candidate_of_a_split_vote_tries_again_early() {
     let mut cluster = cluster_with(&[(0, Fault::Down)]);
     let mut first_attempt = |id, rival| {
-        let (mut now, Server { controller, view, .. }) = (cluster.now, &mut cluster.servers[id]);
+        let mut now = cluster.now;
+        let Server { controller, view, .. } = &mut cluster.servers[id];
         view.raft.vote = Vote::new(2, view.me);
         let peer = view.peers.entry(rival).or_default();
-        (peer.rival_term, peer.round_trips) = (Some(2), [Some(SECOND / 5); 3]);
+        peer.rival_term = Some(2);
+        peer.round_trips = [Some(SECOND / 5); 3];
         let steps = (1..).find(|_| {
             now += SECOND / 20;
-            view.peers.entry(rival).and_modify(|peer| (peer.heard_at, peer.answered_at) = (Some(now), Some(now)));
+            view.peers.entry(rival).and_modify(|peer| {
+                peer.heard_at = Some(now);
+                peer.answered_at = Some(now);
+            });
             controller.step(now, view).raft == Some(RaftAction::PreVote)
         });
         SECOND / 20 * steps.expect("an attempt")

@@ -92,7 +92,8 @@ fn dead_server_has_no_lag_and_was_last_seen_by_the_server_that_heard_it_last() {
 
 #[test]
 fn server_that_only_the_leader_reaches_is_not_shown_as_down() {
-    let (a, b) = (report('a', Some('b'), "ab"), report('b', Some('b'), ALL));
+    let a = report('a', Some('b'), "ab");
+    let b = report('b', Some('b'), ALL);
     let view = survey([a, b.clone()]).assemble();
     assert_eq!(verdict(&view), (Health::Degraded, "a cannot reach c", vec!["link_down"]));
     assert_eq!((view.servers[2].state, view.servers[2].lag), (ServerState::Up, Some(0)));
@@ -149,7 +150,8 @@ fn drain_and_upgrade_are_routine() {
 #[test]
 fn new_disk_does_not_inherit_the_vote_and_lag_of_the_old() {
     let mut reports = healthy();
-    (reports[2].status.replica_id, reports[2].status.applied_index) = (Some(777), 4);
+    reports[2].status.replica_id = Some(777);
+    reports[2].status.applied_index = 4;
     let view = survey(reports).assemble();
     assert_eq!((view.servers[2].voter, view.servers[2].lag), (false, Some(7)));
     assert_eq!(verdict(&view).2, ["catching_up"]);

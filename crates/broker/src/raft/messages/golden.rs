@@ -26,7 +26,8 @@ fn log_id(term: u64, index: u64) -> LogId {
 
 fn membership() -> Membership {
     let member = |name, port, settings| {
-        let (name, address) = (Name::new(name).unwrap(), format!("127.0.0.1:{port}"));
+        let name = Name::new(name).unwrap();
+        let address = format!("127.0.0.1:{port}");
         Member { name, address, settings }
     };
     let initial_member = |name, port| member(name, port, Some(Default::default()));
@@ -86,7 +87,8 @@ fn log_heads_and_values() {
 #[test]
 fn messages_between_servers() {
     let mut golden = Golden::open("raft-messages.hex");
-    let (vote, last) = (Vote::new_committed(2, 1), Some(log_id(2, 301)));
+    let vote = Vote::new_committed(2, 1);
+    let last = Some(log_id(2, 301));
     for (name, entries, previous) in [("append", entries(), Some(log_id(1, 0))), ("append.heartbeat", vec![], None)] {
         let request: AppendEntriesRequest<Config> =
             AppendEntriesRequest { vote, prev_log_id: previous, entries, leader_commit: last };

@@ -81,7 +81,8 @@ impl Deferral {
 
     /// Records that the follower has acked the log up to `index`, `reply_time` after it was sent.
     pub fn on_ack(&mut self, index: u64, reply_time: Duration) {
-        (self.is_outside_quorum, self.reply_time) = (Some(index) <= self.committed, reply_time);
+        self.is_outside_quorum = Some(index) <= self.committed;
+        self.reply_time = reply_time;
     }
 
     fn has_entries(&self) -> bool {
@@ -139,7 +140,8 @@ mod tests {
 
     #[test]
     fn entries_are_deferred_only_while_the_other_followers_commit_them() {
-        let (mut deferral, now) = (Deferral::default(), restante_runtime::now());
+        let mut deferral = Deferral::default();
+        let now = restante_runtime::now();
         deferral.push(request(2..3, 1), now);
         assert_eq!(deferral.deadline(IDLE), Some(now), "the quorum may need this follower");
         deferral.on_ack(1, Duration::ZERO);
@@ -157,7 +159,8 @@ mod tests {
 
     #[test]
     fn commit_index_is_sent_at_once_only_to_a_follower_with_waiters() {
-        let (mut deferral, now) = (Deferral::default(), restante_runtime::now());
+        let mut deferral = Deferral::default();
+        let now = restante_runtime::now();
         deferral.push(request(2..2, 1), now);
         assert_eq!((deferral.deadline(IDLE), deferral.deadline(AWAITED)), (Some(now + DELAY), Some(now)));
         assert_eq!(deferral.deadline(Demand { has_next_entry: true, ..AWAITED }), Some(now + NEXT_ENTRY_DELAY));

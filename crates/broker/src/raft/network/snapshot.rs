@@ -38,7 +38,8 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        (self.link, *self.connecting.get_mut()) = (None, None);
+        self.link = None;
+        *self.connecting.get_mut() = None;
         let mut link = self.take_link(Purpose::Snapshot).await.map_err(|e| unreachable_peer(&e))?;
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let sending = send_snapshot(&mut link, vote, snapshot, self.shared.failure.clone(), self.shared.chunk_bytes);
@@ -72,12 +73,14 @@ async fn send_snapshot(
     link.writer.put(peer::SNAPSHOT_BEGIN, &SnapshotBegin::new(vote, snapshot.meta)).await?;
     runtime::probe(Probe::SnapshotSent);
     let read = |after: Option<Vec<u8>>| {
-        let (reader, failure) = (reader.clone(), failure.clone());
+        let reader = reader.clone();
+        let failure = failure.clone();
         // A read error is permanent. Record it so that another server takes over as leader and sends the snapshot.
         runtime::blocking(move || failure.track(reader.chunk(after.as_deref(), chunk_bytes).map_err(io::Error::from)))
     };
     let mut next = Some(read(None).await?);
-    let (mut head, mut timeout) = (BytesMut::new(), CHUNK_TIMEOUT);
+    let mut head = BytesMut::new();
+    let mut timeout = CHUNK_TIMEOUT;
     while let Some(Chunk { bytes, last_key, end, .. }) = next {
         if !end {
             runtime::probe(Probe::SnapshotContinued);

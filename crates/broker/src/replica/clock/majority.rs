@@ -58,7 +58,8 @@ struct Voter {
 impl Voter {
     /// Takes in a new report. Returns the gain that it proves, which is 0 if it agrees with the earlier ones.
     fn absorb(&mut self, report: Report) -> i64 {
-        let ((low, high), (new_low, new_high)) = (self.offset, report.offset());
+        let (low, high) = self.offset;
+        let (new_low, new_high) = report.offset();
         let gain = (new_low - high).max(0) + (new_high - low).min(0);
         self.offset = (low.clamp(new_low, new_high), high.clamp(new_low, new_high));
         self.gain_ms += gain;
@@ -153,7 +154,8 @@ impl MajorityClock {
 
         // A majority has reached `earliest`, and a majority has not passed `latest`. Each includes a correct clock.
         let walls = || readings.iter().map(|reading| reading.wall);
-        let (earliest, latest) = (reached_by(quorum, walls()), reached_by(readings.len() + 1 - quorum, walls()));
+        let earliest = reached_by(quorum, walls());
+        let latest = reached_by(readings.len() + 1 - quorum, walls());
         let utc = time.utc.clamp(earliest, latest).min(Timestamp::MAX);
         self.running = Some(Running { base_ms, time: Stamp { utc, utc_error_ms: latest.0 - utc.0, ..time } });
 
@@ -168,7 +170,8 @@ impl MajorityClock {
         self.voters.retain(|id, voter| {
             reports.iter().any(|(other, report)| other == id && report.reading.boot == voter.report.reading.boot)
         });
-        let (mut updated, mut largest_gain) = (Vec::new(), 0);
+        let mut updated = Vec::new();
+        let mut largest_gain = 0;
         for &(id, report) in reports {
             let voter =
                 self.voters.entry(id).or_insert(Voter { report, offset: report.offset(), gain_ms: self.gain_ms });

@@ -59,7 +59,8 @@ impl Leases {
         if !self.confirms_stops {
             return self.forget(tags, Some(Interruption::Cancelled));
         }
-        let (first, last) = (tags.first.0.max(1), tags.last.0.min(TAG_MAX));
+        let first = tags.first.0.max(1);
+        let last = tags.last.0.min(TAG_MAX);
         let held = Vec::from_iter(self.held.iter().flat_map(|(low, high)| low.max(first)..=high.min(last)));
         // A job that has never arrived keeps its slot too.
         let others = (first..=last).rev().filter(|tag| !self.holds(*tag)).take(self.highest_prefetch as usize);

@@ -49,7 +49,8 @@ impl Servers {
         here.is_balancer = is_gateway && (here.is_balancer || here.name.as_ref().is_some_and(|known| known != name));
         here.name = (!here.is_balancer).then(|| name.clone());
         if here.is_balancer {
-            (here.alternates, here.advertised_at) = (Vec::new(), None);
+            here.alternates = Vec::new();
+            here.advertised_at = None;
         }
     }
 
@@ -83,7 +84,8 @@ impl Servers {
 
     /// Selects the next address after a failed attempt or a lost connection.
     pub(super) fn advance_through_gateways(&mut self) {
-        let (was_on_detour, detours) = (self.is_on_detour(), self.detours());
+        let was_on_detour = self.is_on_detour();
+        let detours = self.detours();
         if !was_on_detour {
             self.gateways.last = self.current;
         }
@@ -124,7 +126,8 @@ impl Servers {
     }
 
     fn select(&mut self, (index, turn): Route) {
-        (self.current, self.answered) = (index, false);
+        self.current = index;
+        self.answered = false;
         self.candidates[index].turn = turn;
     }
 

@@ -118,7 +118,8 @@ fn one_of_two_servers_ends_a_client_that_cannot_reach_the_other() {
     let mut harness = Harness::new(with_token());
     harness.next_address();
     harness.session.connected(harness.now);
-    let (versions, servers) = (restante_proto::CLIENT_VERSIONS, vec![address("a"), address("b")]);
+    let versions = restante_proto::CLIENT_VERSIONS;
+    let servers = vec![address("a"), address("b")];
     harness.reply(&Reply::Welcome { versions, cluster: Some(ClusterId(7)), server: name("a"), servers });
     harness.session.disconnected(harness.now, "removed");
     while let Some(dialed) = harness.try_next_address() {
@@ -170,7 +171,8 @@ fn throttling_quotas_and_changed_permissions_are_retried() {
 #[test]
 fn revocation_ends_everything_and_leaves_transmitted_changes_unknown() {
     let mut harness = Harness::up(with_token());
-    let (producer, consumer) = (harness.producer(5), harness.consumer(1));
+    let producer = harness.producer(5);
+    let consumer = harness.consumer(1);
     harness.send(producer, "transmitted");
     harness.session.query(harness.now, restante_proto::request::query::Query::Totals, ms(0), 0);
     harness.sent();
@@ -271,7 +273,8 @@ fn denied_send_names_the_permission_unless_an_earlier_copy_was_stored() {
         harness.send(producer, payload);
     }
     harness.sent();
-    let (user, permission) = ("ann".to_owned(), "send client:bob".to_owned());
+    let user = "ann".to_owned();
+    let permission = "send client:bob".to_owned();
     harness.reply(&Reply::SendDenied { producer: Id(5), first: Sequence(1), count: 2, user, permission });
     assert_eq!(harness.results(), []);
     harness.publish_acks(5, 1..=1);

@@ -266,7 +266,8 @@ impl Checker {
                 }
             }
             Step::SendBatch(n, count) => {
-                let (token, messages) = (harness.token(), vec![Message::from("x"); count]);
+                let token = harness.token();
+                let messages = vec![Message::from("x"); count];
                 if let Some(key) = pick(&self.producers, n)
                     && harness.session.send_batch(now, key, name("bob"), &messages, token).is_ok()
                 {
@@ -335,7 +336,8 @@ fn check_arbitrary_replies(cases: u32) {
     proptest!(ProptestConfig::with_cases(cases), |(steps in prop::collection::vec(step(), 1..150))| {
         let mut small = settings();
         small.max_in_flight = 5;
-        let (mut harness, mut checker) = (Harness::up(small), Checker::default());
+        let mut harness = Harness::up(small);
+        let mut checker = Checker::default();
         for step in steps {
             checker.step(&mut harness, step);
         }

@@ -49,7 +49,8 @@ fn reattach_completes_flush_whose_reply_was_lost() {
         harness.sent();
         token
     };
-    let (first, second) = (flush(&mut harness, 2), flush(&mut harness, 3));
+    let first = flush(&mut harness, 2);
+    let second = flush(&mut harness, 3);
     harness.take_outputs();
     // The first ack was applied, but its reply was lost with the connection.
     harness.session.disconnected(harness.now, "gone");

@@ -20,7 +20,8 @@ impl Harness {
 
     fn welcome_as(&mut self, server: &str) {
         self.session.connected(self.now);
-        let (cluster, servers) = (Some(ClusterId(7)), ["a", "b", "c"].map(address).into());
+        let cluster = Some(ClusterId(7));
+        let servers = ["a", "b", "c"].map(address).into();
         self.reply(&Reply::Welcome { versions: CLIENT_VERSIONS, cluster, server: name(server), servers });
     }
 
@@ -148,7 +149,8 @@ fn failed_first_dial_does_not_hide_the_gateway() {
 #[test]
 fn isolated_server_does_not_hide_a_revocation() {
     for settings in [settings(), through_gateway()] {
-        let (mut harness, mut turns) = (Harness::new(settings), ["b", "c", "a"].into_iter().cycle());
+        let mut harness = Harness::new(settings);
+        let mut turns = ["b", "c", "a"].into_iter().cycle();
         harness.next_address();
         harness.welcome_as("a");
         let rejected =
@@ -171,7 +173,8 @@ fn isolated_server_does_not_hide_a_revocation() {
 
 #[test]
 fn server_that_welcomes_and_falls_silent_does_not_hide_a_revocation() {
-    let (mut harness, mut turns) = (Harness::new(through_gateway()), ["b", "c", "a"].into_iter().cycle());
+    let mut harness = Harness::new(through_gateway());
+    let mut turns = ["b", "c", "a"].into_iter().cycle();
     harness.forward_to("a");
     let rejected = Reply::Rejected { request_id: None, error_code: ErrorCode::Unauthenticated(AuthFailure::Revoked) };
     harness.reply(&rejected);
@@ -179,7 +182,8 @@ fn server_that_welcomes_and_falls_silent_does_not_hide_a_revocation() {
         assert!(harness.now < ms(20_000), "the client keeps trying");
         if dialed == GATEWAY {
             harness.session.connected(harness.now);
-            let (server, servers) = (name("a"), ["a", "b", "c"].map(address).into());
+            let server = name("a");
+            let servers = ["a", "b", "c"].map(address).into();
             let welcome = Reply::Welcome { versions: CLIENT_VERSIONS, cluster: None, server, servers };
             if turns.next() == Some("a") {
                 harness.reply(&welcome);

@@ -281,7 +281,8 @@ fn only_the_default_timeout_grows_while_the_server_answers_pings() {
     for (timeout, expected) in [(10, 60), (9, 9)] {
         let send_timeout = Some(Duration::from_secs(timeout));
         let mut harness = Harness::up(ClientSettings { send_timeout, extends_default_timeout: true, ..settings() });
-        let (producer, began) = (harness.producer(1), harness.now);
+        let producer = harness.producer(1);
+        let began = harness.now;
         harness.send(producer, "x");
         while harness.results().is_empty() {
             harness.advance(ms(250));

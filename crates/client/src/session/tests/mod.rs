@@ -311,7 +311,9 @@ impl Harness {
     }
 
     fn attached(&mut self, request_id: RequestId, epoch: u64, acked: u64) {
-        let (registration, epoch, acked) = (Id(2), Epoch(epoch), Offset(acked));
+        let registration = Id(2);
+        let epoch = Epoch(epoch);
+        let acked = Offset(acked);
         self.reply(&Reply::Attached { request_id, attached: Attached::exclusive(registration, epoch, 0, acked) });
     }
 

@@ -10,7 +10,8 @@ fn nacking(harness: &mut Harness) -> (usize, RequestId) {
     let consumer = harness.consumer(100);
     harness.deliver(1, 1..=3);
     harness.take(consumer);
-    let (hold, token) = (harness.session.hold(consumer, Offset(2)).unwrap(), harness.token());
+    let hold = harness.session.hold(consumer, Offset(2)).unwrap();
+    let token = harness.token();
     harness.session.nack(hold, Nack::Release, token);
     harness.session.ack_up_to(consumer, Offset(3));
     let sent = harness.commands();

@@ -124,8 +124,8 @@ impl Harness {
 
     /// Queues an ack-and-send, and opens the producer that it asks for.
     fn ack_and_send(&mut self, tag: u64, is_reply: bool) {
-        let (ack, results) =
-            (Delivered::Lease { consumer: CONSUMER, tag: Tag(tag) }, [(Address::Queue(name("out")), "x".into())]);
+        let ack = Delivered::Lease { consumer: CONSUMER, tag: Tag(tag) };
+        let results = [(Address::Queue(name("out")), "x".into())];
         self.session.ack_and_send(&name("anonymous"), ack, &results, is_reply, 0);
         self.open_producer_as(5);
     }

@@ -433,7 +433,8 @@ fn start_completes_if_already_connected() {
 }
 
 fn broadcast_with_receipt(harness: &mut Harness, producer: usize) -> (usize, SendAttempt) {
-    let (token, delivered) = (harness.token(), harness.token());
+    let token = harness.token();
+    let delivered = harness.token();
     let to = crate::Recipients::Broadcast;
     let sending =
         harness.session.send_with_options(harness.now, producer, &to, &Message::from("x"), token, Some(delivered));
@@ -586,7 +587,8 @@ fn message_withdrawn_during_failover_is_dropped_and_frees_prefetch() {
 fn prefetched_message_is_not_handed_out_after_it_expires() {
     let mut harness = Harness::up(settings());
     let consumer = harness.consumer(10);
-    let (registration, epoch) = (Id(2), Epoch(1));
+    let registration = Id(2);
+    let epoch = Epoch(1);
     let deliveries = vec![client::Delivery { ttl_ms: Some(50), ..delivery(1, 2) }.into(), delivery(2, 2).into()];
     harness.reply_with(&Reply::Deliver { registration, epoch, deliveries }, b"\0x\0x");
     harness.take_outputs();

@@ -132,7 +132,8 @@ fn hostile_counts_are_protocol_violations() {
         deliver(u64::MAX, vec![0]),
     ] {
         let mut harness = Harness::up(settings());
-        let (producer, _) = (harness.producer(5), harness.consumer(10));
+        let producer = harness.producer(5);
+        harness.consumer(10);
         harness.send(producer, "x");
         harness.sent();
         harness.reply(&reply);

@@ -107,7 +107,8 @@ impl Fixture {
     fn answer(&mut self) {
         for sent in self.harness.commands() {
             let Sent::Settle { request_id, consumer, ranges, prefetch, .. } = sent else { continue };
-            let (queue, mut statuses) = (consumer.0 as usize - 1, Vec::new());
+            let queue = consumer.0 as usize - 1;
+            let mut statuses = Vec::new();
             self.limits[queue] = prefetch.unwrap_or(self.limits[queue]);
             for (first, last, settlement) in ranges {
                 let status = match settlement {

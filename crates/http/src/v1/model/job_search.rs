@@ -58,7 +58,8 @@ impl JobFilterRequest {
     /// Validates the conditions, and narrows the states to those that `action` changes. Errors put `prefix` before a field.
     pub fn filter(self, action: Option<JobAction>, prefix: &str) -> Result<JobFilter, Problem> {
         let instant = |field: &str, text: Option<String>| {
-            let (field, parsed) = ([prefix, field].concat(), text.as_deref().map(str::parse::<Timestamp>));
+            let field = [prefix, field].concat();
+            let parsed = text.as_deref().map(str::parse::<Timestamp>);
             parsed.transpose().map_err(|error| Problem::invalid(format!("`{field}`: {error}")).at(&field))
         };
         let mut filter = JobFilter {

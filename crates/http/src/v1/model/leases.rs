@@ -322,7 +322,8 @@ pub struct NackRequest {
 impl NackRequest {
     /// Validates the nack.
     pub fn nack(&self) -> Result<Nack, Problem> {
-        let (action, error) = (self.action.unwrap_or(NackAction::Retry), self.reason.clone());
+        let action = self.action.unwrap_or(NackAction::Retry);
+        let error = self.reason.clone();
         let reason = || self.reason.clone().unwrap_or_else(|| "the consumer gave no reason".to_owned());
         if self.max_attempts.is_some() && action != NackAction::Retry {
             return Err(Problem::invalid_field("max_attempts", "is only allowed with `retry`"));

@@ -36,7 +36,8 @@ pub struct MatchTotals {
 impl From<&overview::Overview> for Matches {
     fn from(overview: &overview::Overview) -> Self {
         let overview::Overview { total, depth, rates, is_approximate, .. } = *overview;
-        let (received_per_minute, acked_per_minute) = (rates.received_per_minute, rates.acked_per_minute);
+        let received_per_minute = rates.received_per_minute;
+        let acked_per_minute = rates.acked_per_minute;
         Self {
             total,
             totals: MatchTotals { depth, received_per_minute, acked_per_minute },

@@ -33,7 +33,8 @@ impl SettleRequest {
             let after = settlements.last().map_or(0, |(tags, _)| tags.last.0);
             settlements.push(request.settlement(after).map_err(|it| it.in_element("settlements", index))?);
         }
-        let (bytes, max) = (settlements.iter().map(|(_, it)| it.bytes()).sum::<usize>(), limits::SETTLE_BYTES_MAX);
+        let bytes = settlements.iter().map(|(_, it)| it.bytes()).sum::<usize>();
+        let max = limits::SETTLE_BYTES_MAX;
         if bytes > max {
             let detail = format!("the settlements count {bytes} bytes; the limit is {max}, so use several frames");
             return Err(Problem::too_large(detail).at("settlements"));
@@ -162,7 +163,8 @@ impl SettlementRequest {
             }
             Action::Return => Settlement::Return,
         };
-        let (is_ack, is_nack) = (self.action == Action::Ack, matches!(settlement, Settlement::Nack(_)));
+        let is_ack = self.action == Action::Ack;
+        let is_nack = matches!(settlement, Settlement::Nack(_));
         for (field, is_given, applies) in [
             ("result", self.result.is_some(), is_ack),
             ("result_json", self.result_json.is_some(), is_ack),

@@ -99,7 +99,8 @@ pub struct Exchange {
 impl From<ExchangeInfo> for Exchange {
     fn from(ExchangeInfo { name, declaration, owner, bindings, published, unroutable }: ExchangeInfo) -> Self {
         let ExchangeDeclaration { kind, durable, auto_delete, internal, alternate } = declaration;
-        let (name, owner) = (name.to_string(), owner.map(|it| it.to_string()));
+        let name = name.to_string();
+        let owner = owner.map(|it| it.to_string());
         Self { name, r#type: kind, durable, auto_delete, internal, alternate, owner, bindings, published, unroutable }
     }
 }
@@ -137,7 +138,8 @@ pub struct BindingRequest {
 
 impl BindingRequest {
     pub(in crate::v1) fn binding(self) -> Result<routing::Binding, Problem> {
-        let (source, target) = (name("source", &self.source)?, name("target", &self.target)?);
+        let source = name("source", &self.source)?;
+        let target = name("target", &self.target)?;
         let target = match self.target_type.as_deref() {
             None | Some("queue") => BindingTarget::Queue(target),
             Some("exchange") => BindingTarget::Exchange(target),
@@ -229,7 +231,8 @@ pub struct AmqpQueueRequest {
 
 impl AmqpQueueRequest {
     pub(in crate::v1) fn declaration(self) -> Result<QueueDeclaration, Problem> {
-        let (durable, auto_delete) = (self.durable.unwrap_or(true), self.auto_delete.unwrap_or_default());
+        let durable = self.durable.unwrap_or(true);
+        let auto_delete = self.auto_delete.unwrap_or_default();
         Ok(QueueDeclaration { durable, auto_delete, exclusive: false, arguments: parse_arguments(self.arguments)? })
     }
 }
@@ -271,7 +274,8 @@ pub struct AmqpQueue {
 
 impl From<DeclaredQueueInfo> for AmqpQueue {
     fn from(info: DeclaredQueueInfo) -> Self {
-        let (declared, declaration) = (info.declaration.is_some(), info.declaration.unwrap_or_default());
+        let declared = info.declaration.is_some();
+        let declaration = info.declaration.unwrap_or_default();
         Self {
             declared,
             durable: declaration.durable || !declared,
@@ -312,7 +316,9 @@ pub struct AmqpConnection {
 impl From<ConnectionInfo> for AmqpConnection {
     fn from(ConnectionInfo { id, server, user, label, opened_at, consumers, unacked }: ConnectionInfo) -> Self {
         let routing::ConnectionLabel { name, product, peer } = label;
-        let (server, user, opened_at) = (server.to_string(), user.map(|it| it.to_string()), opened_at.to_string());
+        let server = server.to_string();
+        let user = user.map(|it| it.to_string());
+        let opened_at = opened_at.to_string();
         Self { id: id.0, name, product, peer, server, user, opened_at, consumers, unacked }
     }
 }

@@ -146,7 +146,9 @@ pub struct Counters {
 
 impl Status {
     pub fn new(status: client::Status, broker: &Broker) -> Self {
-        let (counts, metrics, now) = (broker.usage(), broker.metrics(), broker.stamp());
+        let counts = broker.usage();
+        let metrics = broker.metrics();
+        let now = broker.stamp();
         let links = metrics.traffic.opened();
         let server = |row: &client::ServerInfo| {
             let link = links.iter().find(|(address, _)| *address == row.server.address).map(|(_, bytes)| bytes);

@@ -47,12 +47,14 @@ pub(super) async fn step(caller: &Caller, operation: Operation, is_first: bool) 
 
 /// Repeats an operation that removes messages until it is complete.
 pub(super) async fn remove_all(caller: &Caller, operation: Operation) -> Result<Removed, Problem> {
-    let (mut total, mut is_first) = (Removed::default(), true);
+    let mut total = Removed::default();
+    let mut is_first = true;
     loop {
         let Outcome::Removed { messages, more, .. } = step(caller, operation.clone(), is_first).await? else {
             return Err(Problem::unexpected_answer());
         };
-        (total.removed, is_first) = (total.removed + messages, false);
+        total.removed += messages;
+        is_first = false;
         if !more {
             return Ok(total);
         }

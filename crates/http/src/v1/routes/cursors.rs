@@ -44,7 +44,9 @@ pub(super) async fn list(
     TopicOrFamilyPath(topic): TopicOrFamilyPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    let (session, after, limit) = (caller.connect()?, query.name("after")?, query.listing_limit()?);
+    let session = caller.connect()?;
+    let after = query.name("after")?;
+    let limit = query.listing_limit()?;
     let page = ask!(session, Cursors, query::Query::Cursors { topic, after, limit })?;
     let cursors = page.items.into_iter().map(Cursor::from).collect();
     Ok(Reply::json(StatusCode::OK, &Cursors { cursors, more: page.more }))
@@ -154,7 +156,8 @@ pub(super) async fn open(
     OptionalJson(body, _permit): OptionalJson<StartRequest>,
 ) -> Result<Reply, Problem> {
     let attached = caller.connect()?.attach_cursor(&topic, name, body.start()?).await?;
-    let (epoch, bookmark) = (attached.link.epoch, attached.bookmark());
+    let epoch = attached.link.epoch;
+    let bookmark = attached.bookmark();
     let opened = OpenedCursor { epoch: epoch.0, committed: bookmark.after.0, bookmark: bookmark_text(bookmark) };
     Ok(Reply::json(StatusCode::OK, &opened))
 }
@@ -185,7 +188,8 @@ pub(super) async fn read(
     query: Query,
 ) -> Result<Reply, Problem> {
     let epoch = Epoch(query.integer("epoch")?.ok_or(QueryError::Missing("epoch"))?);
-    let (limit, wait) = (query.limit()?, query.wait()?);
+    let limit = query.limit()?;
+    let wait = query.wait()?;
     let bookmark = match query.text("bookmark")? {
         Some(text) => parse_bookmark("bookmark", text)?,
         None => describe(&caller.connect()?, topic.clone(), name.clone()).await?.bookmark,
@@ -224,8 +228,10 @@ pub(super) async fn commit(
     trace: Trace,
     Json(body, _permit): Json<CommitRequest>,
 ) -> Result<Reply, Problem> {
-    let (session, from) = (caller.connect()?, sender("from", body.from.as_deref())?);
-    let (cursor, up_to) = (OpenCursor { topic, name, epoch: Epoch(body.epoch) }, Offset(body.up_to));
+    let session = caller.connect()?;
+    let from = sender("from", body.from.as_deref())?;
+    let cursor = OpenCursor { topic, name, epoch: Epoch(body.epoch) };
+    let up_to = Offset(body.up_to);
     let commit = Operation::CommitCursor { cursor: cursor.clone(), up_to, close: body.close };
     if body.send.is_empty() {
         session.operate(commit).await?;

@@ -76,6 +76,7 @@ fn parse_page_token(text: &str) -> Result<(u64, u64), Problem> {
     ),
 ))]
 pub(super) async fn cancel(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
-    let (to, id) = (query.destination()?.ok_or(QueryError::Destination)?, query.integer("id")?.map(Id));
+    let to = query.destination()?.ok_or(QueryError::Destination)?;
+    let id = query.integer("id")?.map(Id);
     Ok(Reply::json(StatusCode::OK, &remove_all(&caller, Operation::CancelScheduled { to, id }).await?))
 }

@@ -100,7 +100,8 @@ pub(super) async fn submit_nack(
     offset: Offset,
     request: &NackRequest,
 ) -> Result<LeaseStatus, Problem> {
-    let (session, nack) = (caller.connect()?, request.nack()?);
+    let session = caller.connect()?;
+    let nack = request.nack()?;
     check_consumer(&session, name, (registration, epoch)).await?;
     // A nacked message leaves its offset, so an equal request can only be a retry.
     let request_id = xxh3_128(format!("nack {registration} {epoch} {offset} {nack:?}").as_bytes());
@@ -143,7 +144,8 @@ fn encode(ack: Delivered, requests: &[SendRequest], trace: &Trace) -> Result<Out
     if requests.len() > max {
         return Err(Problem::invalid_field("send", format!("may have at most {max} messages")));
     }
-    let (mut results, mut contents) = (Vec::new(), BytesMut::new());
+    let mut results = Vec::new();
+    let mut contents = BytesMut::new();
     for (index, request) in requests.iter().enumerate() {
         let OutgoingMessage { to, options, content } = request
             .without_relations()

@@ -159,19 +159,22 @@ pub(super) async fn inbox(
     head: Parts,
     query: Query,
 ) -> Result<Reply, Problem> {
-    let (after, registration) = (query.after_for_consumer()?, query.registration()?);
+    let after = query.after_for_consumer()?;
+    let registration = query.registration()?;
     let mut options =
         PeekOptions { after, registration, consumer: query.consumer()?, is_stream: true, ..PeekOptions::default() };
     let last = last_message_id(&head);
     if let Some((registration, offset)) = last {
-        (options.registration, options.after) = (Some(registration), offset);
+        options.registration = Some(registration);
+        options.after = offset;
     }
     let permit = push_permit(&caller)?;
     let session = caller.connect()?;
     // Peek once before the stream starts, so that errors get a proper HTTP status.
     let page = match session.peek(&name, options).await {
         Err(RequestError::Rejected(ErrorCode::RegistrationEnded)) if last.is_some() && options.consumer.is_none() => {
-            (options.registration, options.after) = (None, Offset(0));
+            options.registration = None;
+            options.after = Offset(0);
             session.peek(&name, options).await?
         }
         page => page?,

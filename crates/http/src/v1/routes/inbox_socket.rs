@@ -75,7 +75,8 @@ pub(super) async fn upgrade(
     parameters: PathParameters,
     mut request: Request,
 ) -> Result<Response, Problem> {
-    let (ClientPath(name), query) = (ClientPath::parse(&parameters)?, Query::from_uri(request.uri()));
+    let ClientPath(name) = ClientPath::parse(&parameters)?;
+    let query = Query::from_uri(request.uri());
     // Validate the handshake before attaching, so that a rejected request changes nothing.
     let (response, upgraded) = socket::upgrade(&caller, &mut request)?;
     match prepare(&caller, &name, &query).await {
@@ -113,7 +114,9 @@ async fn prepare(caller: &Caller, name: &Name, query: &Query) -> Result<Socket, 
     let consumer = options.consumer.or_else(|| unattached_identity(&page)).unwrap_or((page.registration, Epoch(0)));
     let shutdown = caller.broker().stopping();
     runtime::probe(restante_runtime::Probe::InboxWebSocketOpened);
-    let (caller, name, first) = (caller.clone(), name.clone(), Some(page));
+    let caller = caller.clone();
+    let name = name.clone();
+    let first = Some(page);
     guard.consumer = None;
     Ok(Socket { caller, name, options, consumer, first, last_state: None, shutdown, online, _permit: permit })
 }
@@ -183,7 +186,8 @@ impl Socket {
         if let Some(page) = self.first.take() {
             self.send_updates(socket, &page).await?;
         }
-        let (caller, name) = (self.caller.clone(), self.name.clone());
+        let caller = self.caller.clone();
+        let name = self.name.clone();
         let mut missed_pings = 0;
         loop {
             let peeking = peek_again(&caller, &name, PeekOptions { wait: PING_INTERVAL, ..self.options });

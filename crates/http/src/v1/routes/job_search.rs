@@ -106,7 +106,8 @@ pub(super) async fn list(
     query: Query,
 ) -> Result<Reply, Problem> {
     let filter = JobFilterRequest::from_query(&query)?.filter(None, "")?;
-    let (from, limit) = (job_cursor(query.text("cursor")?)?, query.listing_limit()?);
+    let from = job_cursor(query.text("cursor")?)?;
+    let limit = query.listing_limit()?;
     let (page, permit) = fill_page(&caller, JobSearch { queue: queue.clone(), filter, from, limit }).await?;
     let jobs = Jobs {
         jobs: page.jobs.into_iter().map(|job| Job::from(job).in_queue(&queue)).collect(),
@@ -176,11 +177,13 @@ pub(super) async fn change(
     QueuePath(queue): QueuePath,
     Json(body, _permit): Json<JobActionRequest>,
 ) -> Result<Reply, Problem> {
-    let (action, from) = (body.action, job_cursor(body.cursor.as_deref())?);
+    let action = body.action;
+    let from = job_cursor(body.cursor.as_deref())?;
     let (ids, states, as_of, next) = match body.selection()? {
         JobSelection::Ids(ids) => (ids, Vec::new(), from.map(|cursor| cursor.as_of), None),
         JobSelection::Matching(filter) => {
-            let (states, limit) = (filter.states.clone(), limits::QUERY_RESULTS_MAX as u32);
+            let states = filter.states.clone();
+            let limit = limits::QUERY_RESULTS_MAX as u32;
             let (page, _permit) = read_page(&caller, JobSearch { queue: queue.clone(), filter, from, limit }).await?;
             (Vec::from_iter(page.jobs.iter().map(|job| job.info.id)), states, Some(page.as_of), page.next)
         }

@@ -84,7 +84,8 @@ async fn read_details(caller: &Caller, queue: &Name, id: MessageId) -> Result<(J
 ))]
 pub(super) async fn find(Extension(caller): Extension<Caller>, JobPath(id): JobPath) -> Result<Reply, Problem> {
     let mut queues = ask!(caller.connect()?, JobQueues, query::Query::JobQueues(id))?.items;
-    let (mut jobs, mut permit) = (Vec::new(), None);
+    let mut jobs = Vec::new();
+    let mut permit = None;
     // A request that holds memory must not wait for more.
     while permit.is_none() && jobs.len() < queues.len().min(FOUND_JOBS_MAX) {
         let read = read_details(&caller, &queues[jobs.len()], id).await;
@@ -134,7 +135,9 @@ pub(super) async fn dependencies(
     query: Query,
 ) -> Result<Reply, Problem> {
     let from = u32::try_from(query.integer("from")?.unwrap_or(0)).unwrap_or(u32::MAX);
-    let (job, limit, with_results) = (JobRef { queue, id }, query.listing_limit()?, query.flag("results")?);
+    let job = JobRef { queue, id };
+    let limit = query.listing_limit()?;
+    let with_results = query.flag("results")?;
     let query = query::Query::Dependencies { job, from, limit, with_results };
     let (page, permit) = ask_with_permit!(caller.connect()?, Dependencies, query)?;
     let dependencies = page.items.into_iter().map(Dependency::from).collect();

@@ -96,7 +96,8 @@ pub(super) async fn ack(
     trace: Trace,
     OptionalJson(body, _permit): OptionalJson<AckLeaseRequest>,
 ) -> Result<Reply, Problem> {
-    let (session, from) = (caller.connect()?, sender("from", body.from.as_deref())?);
+    let session = caller.connect()?;
+    let from = sender("from", body.from.as_deref())?;
     let settlement = body.settlement()?;
     if body.send.is_empty() {
         return settle(&session, lease, settlement).await;
@@ -210,7 +211,8 @@ pub(super) async fn ack_many(
     let completed = completed.map(|(index, result)| result.settlement().map_err(|it| it.in_element("results", index)));
     let acks = plain.chain(completed).collect::<Result<Vec<(Lease, Settlement)>, Problem>>()?;
     let leases: Vec<Lease> = acks.iter().map(|(lease, _)| *lease).collect();
-    let (session, commands) = (caller.connect()?, into_commands(acks.into_iter().collect()));
+    let session = caller.connect()?;
+    let commands = into_commands(acks.into_iter().collect());
     let results = join_all(commands.iter().map(|(consumer, acks)| settle_all(&session, *consumer, acks))).await;
     let has_effect = results.iter().any(|result| matches!(result, Ok(_) | Err(RequestError::Unknown)));
     let mut statuses = BTreeMap::new();
@@ -252,7 +254,8 @@ fn into_commands(acks: BTreeMap<Lease, Settlement>) -> Vec<(ConsumerId, Acks)> {
     let mut commands = Vec::new();
     for kind in [plain, results] {
         for of_consumer in kind.chunk_by(|(one, _), (other, _)| one.consumer == other.consumer) {
-            let (mut acks, mut bytes) = (Acks::new(), 0);
+            let mut acks = Acks::new();
+            let mut bytes = 0;
             for (Lease { consumer, tag }, ack) in of_consumer {
                 bytes += ack.bytes();
                 if bytes > limits::SETTLE_BYTES_MAX {

@@ -330,7 +330,8 @@ impl<'a> Posted<'a> {
     /// Only the URL decides whether `body` is a payload or a JSON message, so that no body can redirect itself. `to` is
     /// the destination that the path names, if any.
     pub fn parse(head: &Parts, query: &Query, body: &'a [u8], to: Option<Recipients>) -> Result<Self, Problem> {
-        let (content_type, trace) = (headers::content_type(&head.headers)?, Trace::of(&head.headers));
+        let content_type = headers::content_type(&head.headers)?;
+        let trace = Trace::of(&head.headers);
         if let Some(to) = to.or(query.destination()?.map(Recipients::from)) {
             headers::check_cloud_event(&head.headers, content_type.as_deref(), body)?;
             let headers = Some(headers::kept(&head.headers, query.text("keep_headers")?)?);
@@ -420,7 +421,8 @@ pub(super) async fn send_batch(
     Json(batch, _permit): Json<Batch>,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    let (key, trace) = (idempotency_key(&head.headers)?, Trace::of(&head.headers));
+    let key = idempotency_key(&head.headers)?;
+    let trace = Trace::of(&head.headers);
     let from = sender("from", batch.from.as_deref())?;
     check_batch_size(&batch.messages, session.batch_max())?;
     let encode = |(index, message): (usize, &SendRequest)| {
@@ -691,7 +693,8 @@ pub(super) async fn receipts(
     if collected.is_some() && guard::is_cross_site(&head) {
         return Err(HeaderError::Origin("another site".to_owned()).into());
     }
-    let (session, collected) = (caller.connect()?, collected.unwrap_or(0));
+    let session = caller.connect()?;
+    let collected = collected.unwrap_or(0);
     let receipts = session.collect_receipts(producer, collected, query.wait()?).await?;
     let receipt = |(index, sequence, outcome): (u64, Sequence, restante_proto::messaging::sharing::DeliveryOutcome)| {
         CollectedReceipt { index, sequence: sequence.0, outcome: outcome.into() }

@@ -53,7 +53,9 @@ pub(super) struct RetainedEntries {
     ),
 ))]
 pub(super) async fn sessions(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
-    let (session, after, limit) = (caller.connect()?, query.name("after")?, query.listing_limit()?);
+    let session = caller.connect()?;
+    let after = query.name("after")?;
+    let limit = query.listing_limit()?;
     let page = ask!(session, Sessions, query::Query::Sessions { after, limit })?;
     Ok(Reply::json(StatusCode::OK, &MqttSessions { sessions: page.items, more: page.more }))
 }

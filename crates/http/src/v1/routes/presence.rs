@@ -90,7 +90,8 @@ impl Watcher {
                 let is_first = self.since.replace(up_to).is_none();
                 match events {
                     Some(events) => {
-                        let (mut events, now) = (events.into_iter().peekable(), self.caller.broker().stamp());
+                        let mut events = events.into_iter().peekable();
+                        let now = self.caller.broker().stamp();
                         while let Some(event) = events.next() {
                             // One log entry can hold many changes. Only the last carries the id, so a client that
                             // reconnects in between gets the whole entry again.

@@ -83,7 +83,8 @@ pub(super) async fn upgrade(
     parameters: PathParameters,
     mut request: Request,
 ) -> Result<Response, Problem> {
-    let (QueuePath(queue), query) = (QueuePath::parse(&parameters)?, Query::from_uri(request.uri()));
+    let QueuePath(queue) = QueuePath::parse(&parameters)?;
+    let query = Query::from_uri(request.uri());
     let (response, upgraded) = socket::upgrade(&caller, &mut request)?;
     let prepared = attach_command(&caller, &queue, &query, &context.remote()).map(|it| (it, push_permit(&caller)));
     match prepared {
@@ -96,7 +97,8 @@ pub(super) async fn upgrade(
 /// Validates the query, and encodes the command that it stands for.
 fn attach_command(caller: &Caller, queue: &Name, query: &Query, remote: &str) -> Result<Bytes, Problem> {
     let text = |name| query.exact_text(name).map(|text| text.map(str::to_owned));
-    let (lease_ms, pid) = (query.integer("lease_ms")?, query.integer("pid")?);
+    let lease_ms = query.integer("lease_ms")?;
+    let pid = query.integer("pid")?;
     let worker = ReceiveRequest { max_messages: None, lease_ms, name: text("name")?, host: text("host")?, pid };
     let source = ConsumerSource::Queue {
         lease_ms: worker.limits()?.1,
@@ -218,10 +220,13 @@ impl InTransit {
     fn on_pong(&mut self, pipeline: &Pipeline, payload: &[u8]) {
         let Ok(bytes) = payload.try_into().map(usize::from_be_bytes) else { return };
         if bytes == self.written_bytes {
-            (self.transfer, self.arrived_bytes, self.expiries) = (None, bytes, 0);
+            self.transfer = None;
+            self.arrived_bytes = bytes;
+            self.expiries = 0;
         } else if (self.arrived_bytes + 1..self.written_bytes).contains(&bytes) {
             // Each batch is a transfer of its own, or a busy connection would renew the lease of a hung job for ever.
-            (self.transfer, self.arrived_bytes) = (Some(pipeline.start_transfer()), bytes);
+            self.transfer = Some(pipeline.start_transfer());
+            self.arrived_bytes = bytes;
             self.on_written();
         }
     }
@@ -243,7 +248,8 @@ impl Connection<'_> {
     async fn run(&mut self, stream: &mut Stream, attach: Bytes) -> Result<Option<Ending>, Error> {
         let mut submitter = Submitter::new(self.pipeline);
         submitter.submit(Vec::new(), || vec![attach]);
-        let (mut ping, mut missed_pings) = (pin!(runtime::sleep(PING_INTERVAL)), 0);
+        let mut ping = pin!(runtime::sleep(PING_INTERVAL));
+        let mut missed_pings = 0;
         loop {
             // The batch holds the memory permits of its events until they are written.
             let mut batch = self.pipeline.take_events();
@@ -392,7 +398,8 @@ fn command_of(mut fields: Fields, request_id: RequestId, consumer: Id) -> Result
         FrameType::Settle => {
             let request: SettleRequest = fields.rest()?;
             let prefetch = request.prefetch.as_ref().map(PrefetchRequest::change).transpose()?;
-            let (started, settlements) = (Tag(request.started), request.settlements()?);
+            let started = Tag(request.started);
+            let settlements = request.settlements()?;
             Command::Settle { request_id, consumer, started, settlements, prefetch }
         }
         FrameType::Detach => {

@@ -36,7 +36,9 @@ use crate::v1::reply::Reply;
     ),
 ))]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
-    let (session, after, limit) = (caller.connect()?, query.name("after")?, query.listing_limit()?);
+    let session = caller.connect()?;
+    let after = query.name("after")?;
+    let limit = query.listing_limit()?;
     let page = ask!(session, Queues, query::Query::Queues { after, limit })?;
     Ok(Reply::json(StatusCode::OK, &Queues { queues: page.items, more: page.more }))
 }
@@ -153,7 +155,8 @@ pub(super) async fn peek(
     QueuePath(queue): QueuePath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    let (after, expected) = (Offset(query.integer("after")?.unwrap_or(0)), query.integer("queue_id")?);
+    let after = Offset(query.integer("after")?.unwrap_or(0));
+    let expected = query.integer("queue_id")?;
     let peek = query::Query::Peek { queue, after, limit: query.listing_limit()? };
     let mut result = caller.connect()?.query(&peek, Duration::ZERO).await?;
     let messages = result.take_messages();
@@ -237,8 +240,10 @@ pub(super) async fn redrive(
     if to.as_ref() == Some(&queue) {
         return Err(Problem::conflict("redrive_into_itself", "`to` must be another queue than the one in the path"));
     }
-    let (mut from, mut up_to) = (Offset(body.from.unwrap_or(0)), body.up_to.map(Offset));
-    let (mut total, mut is_first) = (Redriven::default(), true);
+    let mut from = Offset(body.from.unwrap_or(0));
+    let mut up_to = body.up_to.map(Offset);
+    let mut total = Redriven::default();
+    let mut is_first = true;
     loop {
         let operation = Operation::Redrive { queue: queue.clone(), to: to.clone(), from, up_to };
         let Outcome::Redriven { moved, skipped, next } = step(&caller, operation, is_first).await? else {
@@ -247,7 +252,9 @@ pub(super) async fn redrive(
         total.moved += moved;
         total.skipped += skipped;
         let Some(next) = next else { return Ok(Reply::json(StatusCode::OK, &total)) };
-        (from, up_to, is_first) = (next.0, Some(next.1), false);
+        from = next.0;
+        up_to = Some(next.1);
+        is_first = false;
     }
 }
 
@@ -296,7 +303,9 @@ pub(super) async fn consumers(
     QueuePath(queue): QueuePath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    let (session, after, limit) = (caller.connect()?, query.integer("after")?.map(Id), query.listing_limit()?);
+    let session = caller.connect()?;
+    let after = query.integer("after")?.map(Id);
+    let limit = query.listing_limit()?;
     let page = ask!(session, Consumers, query::Query::Consumers { queue: queue.clone(), after, limit })?;
     let pollers = describe(&session, queue).await?.pollers;
     Ok(Reply::json(StatusCode::OK, &QueueConsumers { consumers: page.items, pollers, more: page.more }))

@@ -21,11 +21,15 @@ use crate::v1::reply::Reply;
 
 /// Applies a change, and repeats it while it has work left.
 async fn change(caller: &Caller, release: Id, change: ReleaseChange) -> Result<Declared, Problem> {
-    let (operation, mut paused, mut is_first) =
-        (Operation::ChangeRelease { release, change: Box::new(change) }, 0, true);
+    let operation = Operation::ChangeRelease { release, change: Box::new(change) };
+    let mut paused = 0;
+    let mut is_first = true;
     loop {
         match step(caller, operation.clone(), is_first).await? {
-            Outcome::Removed { messages, more: true, .. } => (paused, is_first) = (paused + messages, false),
+            Outcome::Removed { messages, more: true, .. } => {
+                paused += messages;
+                is_first = false;
+            }
             Outcome::Removed { messages, .. } => return Ok(Declared { superseded: false, paused: paused + messages }),
             outcome => return Ok(Declared { superseded: outcome == Outcome::Superseded, paused }),
         }
@@ -45,7 +49,9 @@ async fn change(caller: &Caller, release: Id, change: ReleaseChange) -> Result<D
     ),
 ))]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
-    let (session, after, limit) = (caller.connect()?, query.integer("after")?.map(Id), query.listing_limit()?);
+    let session = caller.connect()?;
+    let after = query.integer("after")?.map(Id);
+    let limit = query.listing_limit()?;
     let query::Page { items, more } = ask!(session, Releases, query::Query::Releases { after, limit })?;
     Ok(Reply::json(StatusCode::OK, &Releases { releases: items.into_iter().map(Into::into).collect(), more }))
 }
@@ -98,7 +104,8 @@ pub(super) async fn declare_queue(
     QueuePath(queue): QueuePath,
     Json(body, _permit): Json<QueueDeclarationRequest>,
 ) -> Result<Reply, Problem> {
-    let (settings, defaults) = (body.settings.changes()?, body.defaults.map(|it| it.changes()).transpose()?);
+    let settings = body.settings.changes()?;
+    let defaults = body.defaults.map(|it| it.changes()).transpose()?;
     Ok(Reply::json(
         StatusCode::OK,
         &change(&caller, release, ReleaseChange::Queue { queue, settings, defaults }).await?,

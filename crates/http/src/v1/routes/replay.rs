@@ -161,7 +161,8 @@ async fn read_key(caller: &Caller, topic: Name, key: &str) -> Result<Page, Probl
     let last = query::Query::LastWithKey { topic, key: key.to_owned() };
     let mut result = caller.connect()?.query(&last, Duration::ZERO).await?;
     let (delivery, content) = result.take_messages().pop().ok_or(ErrorCode::NoSuchKey)?;
-    let (messages, end) = (vec![Message::new(&delivery, &content)], end.max(delivery.offset));
+    let messages = vec![Message::new(&delivery, &content)];
+    let end = end.max(delivery.offset);
     Ok(Page { messages, next, missed: 0, end, permit: result.permit })
 }
 
@@ -265,7 +266,8 @@ impl TopicWatcher {
         }
         let mut text = String::new();
         let reported = self.first.is_none().then_some(self.position);
-        let (start, limit) = (Start::Bookmark(self.position), limits::HTTP_INBOX_MESSAGES_MAX);
+        let start = Start::Bookmark(self.position);
+        let limit = limits::HTTP_INBOX_MESSAGES_MAX;
         let page = match self.first.take() {
             Some(page) => Ok(page),
             None => tokio::select! {
@@ -277,7 +279,8 @@ impl TopicWatcher {
         match page {
             Ok(page) => {
                 write_events(&page, reported, &mut text);
-                (self.position, self._buffer_permit) = (page.next, page.permit);
+                self.position = page.next;
+                self._buffer_permit = page.permit;
             }
             Err(problem) => {
                 self.ended = true;

@@ -122,13 +122,16 @@ pub(super) async fn retained(
     query: Query,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    let (from, expected) = (query.offset("from", Offset(1))?, query.registration()?);
-    let (after, limit) = (Offset(from.0.saturating_sub(1)), query.limit()? as u32);
+    let from = query.offset("from", Offset(1))?;
+    let expected = query.registration()?;
+    let after = Offset(from.0.saturating_sub(1));
+    let limit = query.limit()? as u32;
     let mut result = session.query(&query::Query::Retained { client: name, after, limit }, Duration::ZERO).await?;
     let query::Answer::Retained { registration, more } = result.answer else {
         return Err(Problem::unexpected_answer());
     };
-    let (retained, permit) = (result.take_messages(), result.permit);
+    let retained = result.take_messages();
+    let permit = result.permit;
     if expected.is_some_and(|expected| expected != registration) {
         return Err(ErrorCode::RegistrationEnded.into());
     }

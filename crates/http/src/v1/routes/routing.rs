@@ -50,7 +50,8 @@ async fn change(caller: &Caller, change: RoutingChange) -> Result<Reply, Problem
     ),
 ))]
 pub(super) async fn exchanges(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
-    let (after, limit) = (query.name("after")?, query.listing_limit()?);
+    let after = query.name("after")?;
+    let limit = query.listing_limit()?;
     let RoutingAnswer::Exchanges(items, more) = read(&caller, RoutingQuery::Exchanges { after, limit }).await? else {
         return Err(Problem::unexpected_answer());
     };
@@ -162,7 +163,8 @@ pub(super) async fn publish(
     query: Query,
     RawBody(body, _permit): RawBody,
 ) -> Result<Reply, Problem> {
-    let (key, routing_key) = (idempotency_key(&head.headers)?, query.exact_text("routing_key")?.unwrap_or_default());
+    let key = idempotency_key(&head.headers)?;
+    let routing_key = query.exact_text("routing_key")?.unwrap_or_default();
     if routing_key.len() > limits::ROUTING_KEY_BYTES_MAX {
         return Err(Problem::too_large("`routing_key` must have at most 255 bytes").at("routing_key"));
     }
@@ -329,7 +331,8 @@ pub(super) async fn override_arguments(
     ),
 ))]
 pub(super) async fn connections(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
-    let (after, limit) = (query.integer("after")?.map(Id), query.listing_limit()?);
+    let after = query.integer("after")?.map(Id);
+    let limit = query.listing_limit()?;
     let RoutingAnswer::Connections(items, more) = read(&caller, RoutingQuery::Connections { after, limit }).await?
     else {
         return Err(Problem::unexpected_answer());

@@ -34,7 +34,9 @@ use crate::v1::reply::Reply;
     ),
 ))]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
-    let (session, after, limit) = (caller.connect()?, query.name("after")?, query.listing_limit()?);
+    let session = caller.connect()?;
+    let after = query.name("after")?;
+    let limit = query.listing_limit()?;
     let query::Page { items, more } = ask!(session, Schedules, query::Query::Schedules { after, limit })?;
     Ok(Reply::json(StatusCode::OK, &Schedules { schedules: items.into_iter().map(Schedule::from).collect(), more }))
 }
@@ -147,7 +149,8 @@ pub(super) async fn run(
     SchedulePath(name): SchedulePath,
     head: Parts,
 ) -> Result<Reply, Problem> {
-    let (session, key) = (caller.connect()?, idempotency_key(&head.headers)?);
+    let session = caller.connect()?;
+    let key = idempotency_key(&head.headers)?;
     // Neither a name nor a key has a line break.
     let request_id = key.map(|key| xxh3_128(format!("run schedule\n{name}\n{key}").as_bytes()));
     let outcome = match request_id {

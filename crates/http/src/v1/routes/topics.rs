@@ -167,7 +167,8 @@ pub(super) async fn add_subscriber(
     query: Query,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    let (subscriber, when_full) = (Address::Inbox(client), query.when_full()?);
+    let subscriber = Address::Inbox(client);
+    let when_full = query.when_full()?;
     session.operate(Operation::Subscribe { subscriber, filter: topic, when_full }).await?;
     Ok(Reply::no_content())
 }
@@ -212,9 +213,11 @@ pub(super) async fn subscriptions(
     let session = caller.connect()?;
     let (topics, filters) = session.subscriptions(&client).await?;
     let topics = topics.iter().map(Name::to_string).collect();
-    let (mut when_full, mut after) = (BTreeMap::new(), None);
+    let mut when_full = BTreeMap::new();
+    let mut after = None;
     loop {
-        let (of, limit) = (Address::Inbox(client.clone()), limits::QUERY_RESULTS_MAX as u32);
+        let of = Address::Inbox(client.clone());
+        let limit = limits::QUERY_RESULTS_MAX as u32;
         let page = ask!(session, Subscriptions, query::Query::Subscriptions { of, after, limit })?;
         for item in &page.items {
             // An inbox and its MQTT session can subscribe to the same filter. `reject` then wins, as it does for a publish.
@@ -253,7 +256,8 @@ pub(super) async fn subscribe(
     query: Query,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    let (subscriber, when_full) = (Address::Inbox(client), query.when_full()?);
+    let subscriber = Address::Inbox(client);
+    let when_full = query.when_full()?;
     session.operate(Operation::Subscribe { subscriber, filter, when_full }).await?;
     Ok(Reply::no_content())
 }
@@ -336,7 +340,8 @@ async fn list_subscriptions(caller: &Caller, of: Address, query: &Query) -> Resu
             parts.ok_or_else(|| Problem::invalid_field("after", "must be the `next` of the previous page"))?;
         Ok::<_, Problem>((id, name_of(NameKind::Filter, "after", filter)?))
     };
-    let (after, limit) = (query.exact_text("after")?.map(parse_after).transpose()?, query.listing_limit()?);
+    let after = query.exact_text("after")?.map(parse_after).transpose()?;
+    let limit = query.listing_limit()?;
     let session = caller.connect()?;
     let page = ask!(session, Subscriptions, query::Query::Subscriptions { of, after, limit })?;
     Ok(Reply::json(StatusCode::OK, &SubscriptionPage::from(page)))

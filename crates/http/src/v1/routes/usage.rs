@@ -87,7 +87,9 @@ pub(super) async fn objects(Extension(caller): Extension<Caller>, query: Query) 
 pub(super) async fn delete(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let (user, resource) = selection(&query)?;
     let key = key(&query, "key")?;
-    let (mut removed, mut is_first, mut as_of) = (0, true, None);
+    let mut removed = 0;
+    let mut is_first = true;
+    let mut as_of = None;
     loop {
         let operation = Operation::DeleteObjects { user: user.clone(), resource, key: key.clone(), as_of };
         let Outcome::Removed { messages, more, as_of: began } = step(&caller, operation, is_first).await? else {
@@ -97,7 +99,8 @@ pub(super) async fn delete(Extension(caller): Extension<Caller>, query: Query) -
         if !more {
             return Ok(Reply::json(StatusCode::OK, &DeletedObjects { removed }));
         }
-        (is_first, as_of) = (false, began);
+        is_first = false;
+        as_of = began;
     }
 }
 

@@ -72,7 +72,8 @@ impl Model {
         server: &str,
         label: ConnectionLabel,
     ) -> Result<ConnectionId, ErrorCode> {
-        let (owner, server) = (call.owner(), Name::server(server).map_err(malformed)?);
+        let owner = call.owner();
+        let server = Name::server(server).map_err(malformed)?;
         if let Some(id) = self.producers.keys_where(|it| it.owner == owner && it.connected_by == Some(request_id)).pop()
         {
             return self.check_connection(&owner, Some(id)).map(|()| id);
@@ -103,7 +104,8 @@ impl Model {
     /// Returns whether the consumer was subscribed.
     fn cancel_consumer(&mut self, id: ConsumerId) -> bool {
         let consumer = &mut self.consumers[&id];
-        let (queue, was_subscribed) = (consumer.queue.id, consumer.is_subscribed());
+        let queue = consumer.queue.id;
+        let was_subscribed = consumer.is_subscribed();
         if was_subscribed {
             consumer.bound = consumer.bound.map(|it| Bound { is_cancelled: true, ..it });
             self.entry.to_review.insert(queue);
@@ -125,8 +127,8 @@ impl Model {
         bound: Option<Bound>,
     ) -> Result<(), ErrorCode> {
         self.check_holder(queue, bound.map(|it| it.connection))?;
-        let (others, is_exclusive) =
-            (self.subscribed(queue), |bound: Option<Bound>| bound.is_some_and(|it| it.is_exclusive));
+        let others = self.subscribed(queue);
+        let is_exclusive = |bound: Option<Bound>| bound.is_some_and(|it| it.is_exclusive);
         let conflicts = [
             is_exclusive(bound) && (self.serves_one(queue) || !others.is_empty()),
             others.iter().any(|id| is_exclusive(self.consumers[id].bound)),

@@ -118,7 +118,8 @@ impl Model {
         first.check_equivalent(new)?;
         if is_abandoned {
             let declared = self.declared_mut(id);
-            (declared.is_abandoned, declared.exclusive_to) = (false, connection.filter(|_| new.exclusive));
+            declared.is_abandoned = false;
+            declared.exclusive_to = connection.filter(|_| new.exclusive);
         }
         if let Some(old) = self.destinations[&id].queue.amqp.clone()
             && first.arguments.contains_key(arguments::DEAD_LETTER_EXCHANGE)
@@ -141,11 +142,13 @@ impl Model {
         };
         ensure(is_allowed, RoutingError::ReservedName)?;
         self.check_storage(call, limits::DESTINATION_COST_BYTES + declared.argument_bytes())?;
-        let (id, mut settings) = (self.new_id(call), self.initial_settings());
+        let id = self.new_id(call);
+        let mut settings = self.initial_settings();
         (settings.ttl_ms, settings.retry.max_attempts) = ttl_and_attempts(&declared.rules);
         settings.retry.backoff_ms = 0;
         let queue = &mut self.create(id, call.owner(), Role::Queue, name).queue;
-        (queue.settings, queue.amqp) = (settings, Some(declared));
+        queue.settings = settings;
+        queue.amqp = Some(declared);
         self.use_queue(id);
         Ok(())
     }
@@ -166,7 +169,8 @@ impl Model {
             };
         let is_allowed = is_spelled_out || route(&rules) == route(&old.rules) || self.is_admin(&call.actor);
         ensure(is_allowed, bad_argument(arguments::DEAD_LETTER_EXCHANGE))?;
-        let (before, (ttl_ms, attempts)) = (ttl_and_attempts(&old.rules), ttl_and_attempts(&rules));
+        let before = ttl_and_attempts(&old.rules);
+        let (ttl_ms, attempts) = ttl_and_attempts(&rules);
         let changes = [
             (ttl_ms != before.0).then_some(QueueSetting::TtlMs(ttl_ms)),
             (attempts != before.1).then_some(QueueSetting::Retry(RetrySetting::MaxAttempts(attempts))),
@@ -186,7 +190,8 @@ impl Model {
     /// A queue expires only while it has no subscribed consumer.
     pub(in crate::rules) fn use_queue(&mut self, id: Id) {
         if self.destinations[&id].queue.amqp.as_ref().is_some_and(|it| !it.is_abandoned) {
-            let (now, is_unused) = (self.now.elapsed, self.subscribed(id).is_empty());
+            let now = self.now.elapsed;
+            let is_unused = self.subscribed(id).is_empty();
             let declared = self.declared_mut(id);
             declared.check_at = declared.rules.expires_ms.filter(|_| is_unused).map(|millis| later(now, millis));
         }
@@ -203,7 +208,9 @@ impl Model {
 
     pub(in crate::rules) fn abandon(&mut self, id: Id, at: Time) {
         let declared = self.declared_mut(id);
-        (declared.exclusive_to, declared.is_abandoned, declared.check_at) = (None, true, Some(at));
+        declared.exclusive_to = None;
+        declared.is_abandoned = true;
+        declared.check_at = Some(at);
     }
 
     fn declared_mut(&mut self, id: Id) -> &mut Declared {

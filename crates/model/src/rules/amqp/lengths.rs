@@ -54,7 +54,8 @@ impl Model {
             return false;
         };
         let credit: usize = self.in_turn(id).iter().map(|consumer| self.consumers[consumer].credit()).sum();
-        let (taken, (ready, ready_bytes)) = (self.leases_allowed(of).min(credit as u64), of.length());
+        let taken = self.leases_allowed(of).min(credit as u64);
+        let (ready, ready_bytes) = of.length();
         let bytes_left = (ready_bytes * ready.saturating_sub(taken)).checked_div(ready).unwrap_or(0);
         ready + messages > taken && exceeds(&declared.rules, ready + messages - taken, bytes_left + bytes)
     }

@@ -105,7 +105,8 @@ impl Model {
             return Some(keys.iter().filter_map(|key| queue(key)).collect());
         }
         self.exchange(namespace, exchange)?;
-        let (mut reached, mut next) = (BTreeSet::new(), vec![BindingTarget::Exchange(valid_name(exchange))]);
+        let mut reached = BTreeSet::new();
+        let mut next = vec![BindingTarget::Exchange(valid_name(exchange))];
         while let Some(target) = next.pop() {
             if let (true, BindingTarget::Exchange(name)) = (reached.insert(target.clone()), &target) {
                 let bound = self.bound_targets(namespace, name, keys, content);

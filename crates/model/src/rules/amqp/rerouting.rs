@@ -150,7 +150,8 @@ impl Model {
         while let Some(number) = self.first_letter(id)
             && self.reaches_in(Work::Rerouting, id, number)
         {
-            let (now, place) = (self.now.elapsed, (self.log_of(id), number));
+            let now = self.now.elapsed;
+            let place = (self.log_of(id), number);
             let (since, _) = self.destinations[&id].queue.letter_blocked.take().unwrap_or((now, now));
             let letter = self.dead_letters[&place].clone();
             let route = self.destinations[&id].route_of(&letter);
@@ -176,14 +177,17 @@ impl Model {
 
     /// Counts a dead letter at its exchange and returns its targets, unless it must wait.
     fn admit_letter(&mut self, id: Id, stored: &Stored, route: &Rerouted) -> Option<Vec<(Id, Admission)>> {
-        let (origin, content, load) = (&self.destinations[&id], &stored.message.content, Load::of(&stored.message));
+        let origin = &self.destinations[&id];
+        let content = &stored.message.content;
+        let load = Load::of(&stored.message);
         let mut keys = if route.has_copies { Envelope::of(content).copy_keys } else { Vec::new() };
         keys.insert(0, &route.routing_key);
         let Some(matched) = self.match_exchange(origin.namespace, &route.exchange, &keys, content) else {
             return Some(Vec::new());
         };
         self.may_route(origin.queue.amqp.as_ref()?, &route.exchange, &matched).then_some(())?;
-        let (mut budget, mut targets) = (self.budget(origin.namespace, None), Vec::new());
+        let mut budget = self.budget(origin.namespace, None);
+        let mut targets = Vec::new();
         for to in matched.iter().map(|id| &self.destinations[id]).filter(|to| may_enter(route, &to.name)) {
             let is_at_quota = match route.deaths.iter().any(|death| death.queue == to.name) {
                 true if stored.lacks_dependencies => continue,

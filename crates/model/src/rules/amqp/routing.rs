@@ -23,7 +23,8 @@ impl Model {
         connection: Option<ConnectionId>,
         change: RoutingChange,
     ) -> Result<RoutingOutcome, ErrorCode> {
-        let (namespace, open) = (call.namespace(), self.check_connection(&call.owner(), connection));
+        let namespace = call.namespace();
+        let open = self.check_connection(&call.owner(), connection);
         let existed = match change {
             RoutingChange::DeclareExchange { name, declaration } => {
                 open.and_then(|()| self.declare_exchange(call, name, declaration))

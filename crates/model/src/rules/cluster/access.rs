@@ -96,7 +96,8 @@ impl Model {
     pub(in crate::rules) fn change_access(&mut self, call: &Applied, change: AccessChange) -> Result<(), ErrorCode> {
         use AccessChange::*;
         self.check_access_storage(call, &change)?;
-        let (id, own) = (call.namespace(), &mut self.namespaces[&call.namespace()]);
+        let id = call.namespace();
+        let own = &mut self.namespaces[&call.namespace()];
         match change {
             CreateUser { user, roles } => {
                 check_new(own.users.contains_key(&user), AccessKind::User, &user)?;
@@ -190,7 +191,8 @@ impl Model {
         kind: TokenKind,
         expires_at: Option<Timestamp>,
     ) -> Result<(), ErrorCode> {
-        let (namespace, now) = (call.namespace(), self.now.utc);
+        let namespace = call.namespace();
+        let now = self.now.utc;
         let subject = match &kind {
             TokenKind::Api { user, .. } => {
                 self.namespaces[&namespace].user(user).map(|_| self.stored_user(namespace, user))?
@@ -229,7 +231,8 @@ impl Model {
 
     /// An administrator who was disabled or demoted gets the role back, but none of the earlier credentials.
     fn install_admin_token(&mut self, call: &Applied, hash: TokenHash) {
-        let (admin, created_at) = (valid_name(ADMIN), self.now.utc);
+        let admin = valid_name(ADMIN);
+        let created_at = self.now.utc;
         let certificates_from = self.namespaces[&NamespaceId::DEFAULT].deleted_users.latest(&admin);
         let users = &mut self.namespaces[&NamespaceId::DEFAULT].users;
         let mut user = users.take(&admin).unwrap_or(User {
@@ -272,7 +275,8 @@ impl Model {
         self.emit(Event::AccessChanged);
         self.tokens.remove_where(|token| token.subject.namespace == id);
         // Its users lose their permissions at once, before their objects are deleted.
-        (self.namespaces[&id].users, self.namespaces[&id].roles) = Default::default();
+        self.namespaces[&id].users = Default::default();
+        self.namespaces[&id].roles = Default::default();
         self.ending_namespaces.put(id, self.namespaces[&id].clone());
         self.namespaces.take(&id);
         self.end_deleted();

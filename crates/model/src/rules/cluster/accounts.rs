@@ -216,7 +216,8 @@ impl Model {
     }
 
     fn delete_object(&mut self, owner: &Owner, kind: Resource, StoredObject { key, name, detail, .. }: StoredObject) {
-        let (id, name) = (self.id_base.apply(Id(key.0)), detail.unwrap_or(name));
+        let id = self.id_base.apply(Id(key.0));
+        let name = detail.unwrap_or(name);
         match kind {
             Resource::Sessions => self.delete_session(id),
             Resource::Producers if self.producers[&id].request_id.is_none() => {
@@ -234,8 +235,9 @@ impl Model {
             }
             Resource::DeadLetterRoutes => {
                 let of = &mut self.destinations[&id];
-                (of.routed_by, of.inbox.retry.dead_letter_queue, of.queue.settings.retry.dead_letter_queue) =
-                    (None, None, None);
+                of.routed_by = None;
+                of.inbox.retry.dead_letter_queue = None;
+                of.queue.settings.retry.dead_letter_queue = None;
                 // The next declaration sets the route again.
                 of.queue.declared.retain(|it| !matches!(it.as_retry(), Some(RetrySetting::DeadLetterQueue(_))));
             }

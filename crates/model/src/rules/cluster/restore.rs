@@ -15,19 +15,24 @@ impl Model {
         }
         self.renew_ids(id_base);
         self.last_restore = (!self.follows_previous_release()).then_some((applied, None));
-        (self.applied, self.servers) = (applied, Servers { max_voters: self.servers.max_voters, ..Servers::default() });
+        self.applied = applied;
+        self.servers = Servers { max_voters: self.servers.max_voters, ..Servers::default() };
         self.destinations.rewrite(|_, Destination { inbox, topic, end, .. }| {
             // The old cluster may have delivered any message since the backup.
-            (inbox.consumer, inbox.redelivered_up_to, inbox.possibly_seen_up_to) = (None, *end, Offset(0));
+            inbox.consumer = None;
+            inbox.redelivered_up_to = *end;
+            inbox.possibly_seen_up_to = Offset(0);
             topic.cursors.rewrite(|_, cursor| cursor.consumer = None);
         });
         for id in self.consumers.keys_where(|consumer| !consumer.has_ended()) {
             let consumer = &mut self.consumers[&id];
-            (consumer.attachment.server, consumer.life, consumer.started) =
-                (None, Life::Lost { until: Time(0), since: Time(0), max_ms: 0 }, Tag(0));
+            consumer.attachment.server = None;
+            consumer.life = Life::Lost { until: Time(0), since: Time(0), max_ms: 0 };
+            consumer.started = Tag(0);
         }
         self.sessions.rewrite(|_, session| {
-            (session.received, session.releasing) = Default::default();
+            session.received = Default::default();
+            session.releasing = Default::default();
             if session.is_connected {
                 session.due = Some(Time(0));
             }
@@ -62,7 +67,10 @@ impl Model {
         let old = std::mem::replace(&mut self.id_base, new);
         let renewed = |id: Id| new.apply(old.strip(id));
         let renew = |id: &mut Id| *id = renewed(*id);
-        let renew_receipt = |it: &mut Tracked| (it.sender, it.producer) = (renewed(it.sender), renewed(it.producer));
+        let renew_receipt = |it: &mut Tracked| {
+            it.sender = renewed(it.sender);
+            it.producer = renewed(it.producer);
+        };
         self.destinations.rewrite(|id, destination| {
             [id, &mut destination.id].into_iter().chain(&mut destination.queue.last_served).for_each(renew);
             destination.topic.cursors.rewrite(|_, cursor| cursor.epoch.0 = renewed(Id(cursor.epoch.0)).0);

@@ -21,7 +21,9 @@ impl Model {
     ) {
         if self.servers.members.is_empty() {
             if let Some(InitialSettings { quotas, feature_level, max_voters }) = settings {
-                (self.quotas, self.feature_level, self.servers.max_voters) = (quotas, feature_level, max_voters);
+                self.quotas = quotas;
+                self.feature_level = feature_level;
+                self.servers.max_voters = max_voters;
             }
             let level = settings.unwrap_or_default().feature_level;
             for (id, name, address) in members {
@@ -72,7 +74,8 @@ impl Servers {
             Some(replaced) => self.retired.put(replaced, ()),
             None => {}
         }
-        (server.replica_id, server.level) = (Some(call.id.0), FeatureLevel::INITIAL);
+        server.replica_id = Some(call.id.0);
+        server.level = FeatureLevel::INITIAL;
         self.disks.put(disk, call.id.0);
         Ok(call.id.0)
     }

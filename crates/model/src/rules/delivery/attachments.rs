@@ -121,7 +121,8 @@ impl Model {
     pub(super) fn resume(&mut self, id: Id, new: Attachment) {
         self.disconnect(id);
         let attachment = self.attachment_mut(id);
-        (attachment.server, attachment.connection) = (new.server, new.connection);
+        attachment.server = new.server;
+        attachment.connection = new.connection;
         self.report_attached(id, true);
     }
 

@@ -29,7 +29,8 @@ impl Destination {
     /// The last message that was due before `instant`. If UTC was stepped back, there are several places at which the
     /// timestamps reach `instant`. Bisecting by whole runs decides among them.
     fn last_before(&self, instant: Timestamp) -> Offset {
-        let (mut low, mut high) = (self.floor(), self.end);
+        let mut low = self.floor();
+        let mut high = self.end;
         while low < high {
             let middle = Offset(low.0.midpoint(high.0));
             let mut upper = self.messages.range(Offset(middle.0 + 1)..=high);
@@ -64,7 +65,8 @@ impl Model {
             self.requests.put(request, (self.now.elapsed, Ok(Outcome::Done)));
         }
         let log = self.topic_log(call.namespace(), attach.name)?;
-        let (id, mut cursor) = (log.id, log.topic.cursors.get(name).cloned().unwrap_or_default());
+        let id = log.id;
+        let mut cursor = log.topic.cursors.get(name).cloned().unwrap_or_default();
         ensure(call.owner().may_use(&cursor.owner), ErrorCode::NotOwner)?;
         if !new.resumes(attach, cursor.epoch, cursor.consumer.as_ref())? {
             if !log.topic.cursors.contains_key(name) {
@@ -73,7 +75,8 @@ impl Model {
                 cursor.account = self.check_storage(call, limits::OBJECT_COST_BYTES).map(|()| call.owner())?;
             }
             if cursor.owner.user.is_none() && call.actor.subject.is_some() {
-                (cursor.owner, cursor.account) = (call.owner(), call.owner());
+                cursor.owner = call.owner();
+                cursor.account = call.owner();
             }
             cursor.epoch = self.fence_cursor(call, id, name, Cursor { consumer: Some(new), ..cursor.clone() });
         }
@@ -134,7 +137,8 @@ impl Model {
     ) -> Result<(), ErrorCode> {
         let (log, cursor) = self.open_cursor(&call.owner(), open)?;
         ensure(up_to <= log.end, ErrorCode::OffsetOutOfRange { end: log.end })?;
-        let (position, consumer) = (cursor.position.max(up_to), cursor.consumer.clone().filter(|_| !close));
+        let position = cursor.position.max(up_to);
+        let consumer = cursor.consumer.clone().filter(|_| !close);
         let acked = cursor.acked + log.count_after(cursor.position) - log.count_after(position);
         self.store_cursor(log.id, &open.name, Cursor { position, consumer, acked, ..cursor.clone() });
         Ok(())

@@ -15,7 +15,8 @@ const DEALT_SINGLY_MAX: usize = 32;
 impl Model {
     /// How many more leases the limits of a queue allow now, and which of them allows the fewest.
     pub fn allowance(&self, of: &Destination) -> (u64, QueueLimit) {
-        let (queue, leased) = (&of.queue, of.messages.values().filter(|it| it.is_leased()).count() as u64);
+        let queue = &of.queue;
+        let leased = of.messages.values().filter(|it| it.is_leased()).count() as u64;
         let slots = queue.settings.concurrency_limit.unwrap_or(u64::MAX).saturating_sub(leased);
         match queue.settings.rate_limit.map(|limit| queue.bucket.units(limit, self.now.elapsed) / limit.per_ms) {
             _ if self.has_full_results(queue) => (0, QueueLimit::Results),

@@ -66,10 +66,13 @@ impl Model {
     fn start_epoch(&mut self, call: &Applied, id: RegistrationId, new: Attachment) {
         self.destinations[&id].assume_window_seen();
         let inbox = &mut self.destinations[&id].inbox;
-        let (epoch, next) = (inbox.epoch, Epoch(inbox.epoch.0 + 1));
+        let epoch = inbox.epoch;
+        let next = Epoch(inbox.epoch.0 + 1);
         let seen = std::mem::take(&mut inbox.possibly_seen_up_to);
         inbox.redelivered_up_to = inbox.redelivered_up_to.max(seen);
-        (inbox.epoch, inbox.consumer, inbox.attached_by) = (next, Some(new), call.owner());
+        inbox.epoch = next;
+        inbox.consumer = Some(new);
+        inbox.attached_by = call.owner();
         if epoch > Epoch(0) {
             self.emit(Event::Fenced { place: self.place(id), epoch, by: Some(next) });
         }
@@ -88,7 +91,8 @@ impl Model {
                 client.inbox.redelivered_up_to = client.inbox.redelivered_up_to.max(delivered.min(client.end));
                 client.inbox.possibly_seen_up_to = Offset(0);
             }
-            let (place, epoch) = (client.place(), client.inbox.epoch);
+            let place = client.place();
+            let epoch = client.inbox.epoch;
             model.disconnect(id);
             if model.destinations[&id].inbox.consumer.take().is_some() {
                 model.emit(Event::Detached { place, epoch });
@@ -208,7 +212,8 @@ impl Model {
     ) -> Result<(), ErrorCode> {
         let namespace = call.namespace();
         let client = self.usable_inbox(&call.actor, self.client(namespace, name)?)?;
-        let (id, mut policy) = (client.id, client.inbox.retry.clone());
+        let id = client.id;
+        let mut policy = client.inbox.retry.clone();
         for change in changes.clone() {
             change_retry(&mut policy, change, |queue| self.queue(namespace, queue).is_ok())?;
         }

@@ -35,7 +35,8 @@ pub(crate) struct ConsumerOptions {
 impl ModelConsumer {
     fn change_prefetch(&mut self, PrefetchChange { revision, prefetch }: PrefetchChange) {
         if revision > self.prefetch_revision {
-            (self.prefetch_revision, self.attachment.prefetch) = (revision, prefetch.min(limits::PREFETCH_MAX));
+            self.prefetch_revision = revision;
+            self.attachment.prefetch = prefetch.min(limits::PREFETCH_MAX);
             self.highest_prefetch = self.highest_prefetch.max(self.attachment.prefetch);
         }
     }
@@ -128,7 +129,8 @@ impl Model {
         new: Attachment,
         options: ConsumerOptions,
     ) -> Result<Attached, ErrorCode> {
-        let (known, connection) = (self.consumer_with_request(&new), options.bound.map(|it| it.connection));
+        let known = self.consumer_with_request(&new);
+        let connection = options.bound.map(|it| it.connection);
         self.check_connection(&call.owner(), connection)?;
         let current = known.filter(|id| attach.resumes.unwrap_or(*id) == *id && !self.consumers[id].has_ended());
         let current = current.filter(|id| self.consumers[id].connection() == connection);
@@ -201,8 +203,10 @@ impl Model {
         if let Some(id) = self.consumer_with_request(&new) {
             return Ok(Response::Attached(self.consuming(id)));
         }
-        let (max_messages, id) = (new.prefetch, self.add_consumer(call, queue, new, options)?);
-        let (queue, mut bytes) = (self.consumers[&id].queue.id, 0);
+        let max_messages = new.prefetch;
+        let id = self.add_consumer(call, queue, new, options)?;
+        let queue = self.consumers[&id].queue.id;
+        let mut bytes = 0;
         let is_isolating = !self.destinations[&queue].is_turn_of_others() && self.isolate_group(id);
         let of = &self.destinations[&queue];
         let others =
@@ -231,7 +235,8 @@ impl Model {
             consumer.progress_at = self.now.elapsed;
         }
         consumer.last_tag.0 += 1;
-        let (place, tag) = (consumer.queue.clone(), consumer.last_tag);
+        let place = consumer.queue.clone();
+        let tag = consumer.last_tag;
         consumer.set_lease(tag, lease);
         if !consumer.reports_starts {
             consumer.started = tag;
@@ -261,7 +266,8 @@ impl Model {
         }
         self.consumers[&id].report_started(started);
         prefetch.into_iter().for_each(|change| self.consumers[&id].change_prefetch(change));
-        let (lease_ms, mut statuses) = (self.lease_ms(id), Vec::new());
+        let lease_ms = self.lease_ms(id);
+        let mut statuses = Vec::new();
         for (tags, mut settlement) in settlements.iter().cloned() {
             let ModelConsumer { queue, leases, .. } = self.consumers[&id].clone();
             match (&mut settlement, leases.get(&tags.first)) {
@@ -301,7 +307,8 @@ impl Model {
         let consumer = &mut self.consumers[&id];
         if consumer.confirms_stops {
             consumer.leases[&tag].is_cancelled = true;
-            let (place, offset) = (consumer.queue.clone(), consumer.leases[&tag].offset);
+            let place = consumer.queue.clone();
+            let offset = consumer.leases[&tag].offset;
             let message = self.destinations[&place.id].messages[&offset].message.clone();
             self.emit(Event::LeaseCancelled { place, consumer: id, tag, message });
         } else {
@@ -319,7 +326,8 @@ impl Model {
     }
 
     fn settle_lease(&mut self, id: ConsumerId, tag: Tag, settlement: &Settlement) {
-        let (now, default_ms) = (self.now.elapsed, self.lease_ms(id));
+        let now = self.now.elapsed;
+        let default_ms = self.lease_ms(id);
         let status = match settlement {
             Settlement::Extend { lease_ms } => {
                 return self.extend(id, tag, later(now, lease_ms.unwrap_or(default_ms).min(limits::LEASE_MS_MAX)));
@@ -328,7 +336,8 @@ impl Model {
                 return self.extend(id, tag, self.consumers[&id].leases[&tag].deadline.max(later(now, default_ms)));
             }
             Settlement::Progress(text) => {
-                let (queue, lease) = (self.consumers[&id].queue.id, self.consumers[&id].leases[&tag]);
+                let queue = self.consumers[&id].queue.id;
+                let lease = self.consumers[&id].leases[&tag];
                 self.destinations[&queue].messages[&lease.offset].progress = Some(text.as_str().into());
                 return self.extend(id, tag, lease.deadline.max(later(now, default_ms)));
             }
@@ -370,7 +379,8 @@ impl Model {
         if consumer.bound.is_some() {
             return;
         }
-        let (place, lease) = (consumer.queue.clone(), Lease { deadline, ..consumer.leases[&tag] });
+        let place = consumer.queue.clone();
+        let lease = Lease { deadline, ..consumer.leases[&tag] };
         consumer.set_lease(tag, lease);
         let message = self.destinations[&place.id].messages[&lease.offset].message.clone();
         self.emit(Event::LeaseExtended { place, consumer: id, tag, lease, message });
@@ -389,7 +399,8 @@ impl Model {
             if let Life::Lost { until, since, .. } = &mut consumer.life
                 && *until > previous
             {
-                (*until, *since) = (later(*until, outage_ms), later(*since, outage_ms));
+                *until = later(*until, outage_ms);
+                *since = later(*since, outage_ms);
             }
             self.consumer_changed(id);
         }
@@ -398,9 +409,11 @@ impl Model {
     /// Returns the queue and the offset of the message.
     fn end_lease(&mut self, id: ConsumerId, tag: Tag, cause: Ending) -> (Id, Offset) {
         let consumer = &mut self.consumers[&id];
-        let (place, lease) = (consumer.queue.clone(), consumer.leases.take(&tag).expect("the lease is running"));
+        let place = consumer.queue.clone();
+        let lease = consumer.leases.take(&tag).expect("the lease is running");
         let stored = &mut self.destinations[&place.id].messages[&lease.offset];
-        let (queue, message) = (place.id, stored.message.clone());
+        let queue = place.id;
+        let message = stored.message.clone();
         // Deleting a queue does not requeue its leased messages. They must not count towards its length limit, which still
         // applies to the dead letters that it routes to itself.
         if cause != Ending::QueueDeleted {
@@ -416,7 +429,8 @@ impl Model {
     fn lapse(&mut self, id: ConsumerId, tag: Tag, cause: Ending, among: usize) {
         let consumer = &mut self.consumers[&id];
         consumer.has_shared_lapse |= consumer.leases.count() > 1 || (consumer.shares_process && !consumer.is_isolating);
-        let (is_started, is_alone) = (tag <= consumer.started, !consumer.has_shared_lapse);
+        let is_started = tag <= consumer.started;
+        let is_alone = !consumer.has_shared_lapse;
         if consumer.leases[&tag].is_cancelled {
             return self.end_cancelled(id, tag, cause);
         }
@@ -461,7 +475,8 @@ impl Model {
     /// Starts the grace period, in which the consumer keeps its leases. A bound one needs none.
     pub(in crate::rules) fn lose_consumer(&mut self, id: ConsumerId, closed_by_client: bool) {
         let grace_ms = self.destinations[&self.consumers[&id].queue.id].queue.settings.grace_ms;
-        let (since, max_ms) = (self.now.elapsed, if closed_by_client { limits::CLOSED_GRACE_MS } else { u64::MAX });
+        let since = self.now.elapsed;
+        let max_ms = if closed_by_client { limits::CLOSED_GRACE_MS } else { u64::MAX };
         if self.consumers[&id].bound.is_none() {
             self.consumers[&id].life = Life::Lost { until: later(since, grace_ms.min(max_ms)), since, max_ms };
         }
@@ -508,7 +523,9 @@ impl Model {
         }
         let consumer = &mut self.consumers[&id];
         if consumer.leases.is_empty() {
-            (consumer.check_at, consumer.is_isolating, consumer.has_shared_lapse) = (None, false, false);
+            consumer.check_at = None;
+            consumer.is_isolating = false;
+            consumer.has_shared_lapse = false;
             if consumer.life == Life::Running && !consumer.attachment.is_pushed {
                 return self.end_consumer(id, Ending::Finished);
             }

@@ -75,7 +75,8 @@ impl Model {
     /// Counts a delivery, but no attempt.
     fn release(&mut self, id: Id, offset: Offset, delay_ms: u64) -> LeaseStatus {
         let stored = &mut self.destinations[&id].messages[&offset];
-        (stored.history.deliveries, stored.backoff_from) = (stored.history.deliveries + 1, None);
+        stored.history.deliveries += 1;
+        stored.backoff_from = None;
         self.give_back(id, offset, delay_ms);
         LeaseStatus::Released
     }
@@ -117,7 +118,8 @@ impl Model {
         is_last: bool,
         delay_ms: Option<u64>,
     ) -> LeaseStatus {
-        let (destination, stored) = (&self.destinations[&id], &self.destinations[&id].messages[&offset]);
+        let destination = &self.destinations[&id];
+        let stored = &self.destinations[&id].messages[&offset];
         if is_last && self.can_dead_letter(id, stored) {
             self.dead_letter(id, offset);
             return LeaseStatus::DeadLettered;
@@ -139,14 +141,17 @@ impl Model {
         });
         self.destinations[&id].messages[&offset].declined = None;
         let history = &mut self.destinations[&id].messages[&offset].history;
-        (history.deliveries, history.last_error, history.is_suspect) = (history.deliveries + 1, error, false);
+        history.deliveries += 1;
+        history.last_error = error;
+        history.is_suspect = false;
     }
 
     /// Also counts an attempt, and returns whether that was the last one.
     fn fail_attempt(&mut self, id: Id, offset: Offset, error: Option<&str>) -> bool {
         self.fail_delivery(id, offset, error);
         let stored = &mut self.destinations[&id].messages[&offset];
-        (stored.history.attempts, stored.died_among) = (stored.history.attempts + 1, 0);
+        stored.history.attempts += 1;
+        stored.died_among = 0;
         let stored = stored.clone();
         self.emit(Event::AttemptFailed { place: self.place(id), offset, stored });
         is_exhausted(self.destinations[&id].retry(), &self.destinations[&id].messages[&offset])
@@ -167,7 +172,8 @@ impl Model {
 
     /// Makes a message available again. It keeps its offset in a queue, and goes to the end of an inbox.
     pub(in crate::rules) fn give_back(&mut self, id: Id, offset: Offset, delay_ms: u64) {
-        let (destination, at) = (&mut self.destinations[&id], later(self.now.elapsed, delay_ms));
+        let destination = &mut self.destinations[&id];
+        let at = later(self.now.elapsed, delay_ms);
         if destination.is_inbox() {
             let Place { namespace, address: to, .. } = destination.place();
             if delay_ms > 0 {
@@ -175,7 +181,8 @@ impl Model {
                 let message = destination.messages[&offset].message.id;
                 self.unschedule(Removal::Cancelled, |it| it.destination == Some(id) && it.stored.message.id == message);
             }
-            let (stored, due) = (self.remove(id, offset, Removal::Nacked), Deadline::Elapsed(at));
+            let stored = self.remove(id, offset, Removal::Nacked);
+            let due = Deadline::Elapsed(at);
             let key = self.schedule(Delayed {
                 namespace,
                 to,
@@ -198,8 +205,11 @@ impl Model {
         } else if delay_ms > 0 {
             let failed_in = if self.follows_previous_release() { 0 } else { self.applied };
             let job = &mut self.destinations[&id].messages[&offset];
-            let (group, had_slot) = (job.group, job.slot == Slot::Held);
-            (job.status, job.failed_in, job.slot) = (Status::Retrying(at), failed_in, Slot::Unused);
+            let group = job.group;
+            let had_slot = job.slot == Slot::Held;
+            job.status = Status::Retrying(at);
+            job.failed_in = failed_in;
+            job.slot = Slot::Unused;
             if had_slot {
                 self.pass_slot(id, group);
             }
@@ -249,15 +259,17 @@ impl Model {
         if self.destinations[&id].routes_dead_letters() {
             return self.fail_by_routing(id, offset, DeathReason::DeliveryLimit);
         }
-        let (Place { namespace, address: origin, .. }, name) =
-            (self.place(id), self.dead_letter_queue(&self.destinations[&id]));
+        let Place { namespace, address: origin, .. } = self.place(id);
+        let name = self.dead_letter_queue(&self.destinations[&id]);
         let target = self.queue(namespace, &name).map(|queue| queue.id).unwrap_or_else(|_| {
-            let (account, id) = (self.destinations[&id].account.clone(), self.spare_id());
+            let account = self.destinations[&id].account.clone();
+            let id = self.spare_id();
             self.create(id, account, Role::Queue, name).queue.settings = self.dead_letter_settings();
             id
         });
         let stored = self.remove(id, offset, Removal::DeadLettered);
-        let (attempts, error) = (stored.history.attempts, stored.history.last_error.clone());
+        let attempts = stored.history.attempts;
+        let error = stored.history.last_error.clone();
         let task = stored.message.counted_task();
         self.move_to(target, stored, Some(DeadLetter { origin, attempts, error, at: self.now.utc }));
         if self.destinations[&id].role == Role::Queue && !self.follows_previous_release() {
@@ -273,7 +285,8 @@ impl Model {
     fn move_to(&mut self, target: Id, stored: Stored, dead_letter: Option<DeadLetter>) {
         let cause = if dead_letter.is_some() { Arrival::DeadLettered } else { Arrival::Redriven };
         let history = History { deliveries: stored.history.deliveries, dead_letter, ..History::default() };
-        let (entered_at, status) = (self.now.elapsed, Status::Waiting);
+        let entered_at = self.now.elapsed;
+        let status = Status::Waiting;
         let stored = Stored { died_among: 0, max_attempts: None, declined: None, charged_to: None, ..stored };
         let moved = Stored {
             is_moved: true,
@@ -303,7 +316,9 @@ impl Model {
         let queue = self.queue(namespace, name)?.clone();
         let to = to.map(|to| self.queue(namespace, &to)).transpose()?.map(|target| target.id);
         ensure(to != Some(queue.id), invalid("a queue cannot be redriven into itself"))?;
-        let (mut moved, mut skipped, offsets) = (0, 0, from..=up_to.unwrap_or(queue.end));
+        let mut moved = 0;
+        let mut skipped = 0;
+        let offsets = from..=up_to.unwrap_or(queue.end);
         for (offset, _) in queue.messages.iter().filter(|(offset, it)| offsets.contains(offset) && !it.is_leased()) {
             if !self.reaches_in(Work::Redrive, queue.id, offset.0) {
                 break;
@@ -317,10 +332,11 @@ impl Model {
 
     /// Returns whether the message could be moved.
     pub(in crate::rules) fn redrive_one(&mut self, id: Id, offset: Offset, to: Option<Id>) -> bool {
-        let (namespace, stored) = (self.destinations[&id].namespace, &self.destinations[&id].messages[&offset]);
+        let namespace = self.destinations[&id].namespace;
+        let stored = &self.destinations[&id].messages[&offset];
         let origin = stored.history.dead_letter.as_ref().and_then(|it| self.resolve(namespace, &it.origin).ok());
-        let (load, may_move) =
-            (Load::of(&stored.message), !stored.lacks_dependencies && !self.awaits_purge(id, offset));
+        let load = Load::of(&stored.message);
+        let may_move = !stored.lacks_dependencies && !self.awaits_purge(id, offset);
         // A job can read its dependencies only in its own queue.
         let tied_to = stored
             .charged_to
@@ -334,7 +350,8 @@ impl Model {
         let Some(target) = to.or(origin.map(|origin| origin.id)).filter(|to| may_move && fits(*to)) else {
             return false;
         };
-        let (job, stored) = (self.job_key(target, stored.message.id), self.remove(id, offset, Removal::Redriven));
+        let job = self.job_key(target, stored.message.id);
+        let stored = self.remove(id, offset, Removal::Redriven);
         self.move_to(target, stored, None);
         if !self.destinations[&target].routes_dead_letters() {
             self.revive(job);

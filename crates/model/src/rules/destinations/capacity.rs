@@ -179,7 +179,8 @@ impl Model {
     fn remove_oldest(&mut self, id: Id) -> bool {
         let before = self.destinations[&id].clone();
         let max_age_ms = before.queue.settings.ttl_ms.or(before.topic.retention.max_age_ms);
-        let (mut next_check, mut is_complete) = (before.age_check.filter(|_| max_age_ms.is_some()), true);
+        let mut next_check = before.age_check.filter(|_| max_age_ms.is_some());
+        let mut is_complete = true;
         while let Some((offset, entered_at)) = self.destinations[&id].oldest() {
             let expires_at = max_age_ms.map(|age_ms| later(entered_at, age_ms));
             let cause = if expires_at.is_some_and(|at| at <= self.expiry_stamp().elapsed) {
@@ -208,7 +209,8 @@ impl Model {
         if !self.destinations[&id].topic.retention.last_per_key {
             return true;
         }
-        let (messages, mut later_keys) = (self.destinations[&id].messages.clone(), BTreeSet::new());
+        let messages = self.destinations[&id].messages.clone();
+        let mut later_keys = BTreeSet::new();
         for (offset, stored) in messages.iter().rev() {
             if stored.key.is_some()
                 && !later_keys.insert(&stored.key)

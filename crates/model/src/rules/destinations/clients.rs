@@ -68,7 +68,8 @@ impl Model {
         if is_reply_name(name) {
             return Ok(());
         }
-        let (clients, quota) = (self.destinations.values().filter(|it| it.role == Role::Client), self.quotas.clients);
+        let clients = self.destinations.values().filter(|it| it.role == Role::Client);
+        let quota = self.quotas.clients;
         ensure((clients.count() as u64) < quota, ErrorCode::TooManyClients { quota })?;
         Ok(self.check_client_share(&call.owner())?)
     }
@@ -76,7 +77,8 @@ impl Model {
     pub(in crate::rules) fn add_client(&mut self, call: &Applied, name: &Name, server: Option<Name>) -> RegistrationId {
         let (role, owner) =
             if is_reply_name(name) { (Role::ReplyInbox, call.owner()) } else { (Role::Client, Owner::default()) };
-        let (id, last_seen) = (self.new_id(call), self.now.elapsed);
+        let id = self.new_id(call);
+        let last_seen = self.now.elapsed;
         self.create(id, call.owner(), role, name.clone()).inbox =
             Inbox { owner, server, last_seen, ..Inbox::default() };
         self.announce(id, PresenceChange::Registered);

@@ -30,7 +30,15 @@ impl Removal {
 
 impl Destination {
     pub(crate) fn new(id: Id, account: Owner, role: Role, name: Name) -> Self {
-        let (messages, end, counters, subscriptions, age_check, purge, inbox, queue, topic) = Default::default();
+        let messages = Default::default();
+        let end = Default::default();
+        let counters = Default::default();
+        let subscriptions = Default::default();
+        let age_check = Default::default();
+        let purge = Default::default();
+        let inbox = Default::default();
+        let queue = Default::default();
+        let topic = Default::default();
         Self {
             id,
             namespace: account.namespace,
@@ -87,7 +95,8 @@ impl Model {
             false => Event::Woken { place: deleted.place() },
         });
         self.release_remains(id);
-        let (to, log) = (deleted.place().address, Some(self.log_of(id)));
+        let to = deleted.place().address;
+        let log = Some(self.log_of(id));
         self.drop_scheduled(Cancellation { namespace: deleted.namespace, to, log, ids: Id(0)..=Id(u64::MAX) });
     }
 
@@ -121,7 +130,8 @@ impl Model {
 
         let destination = &mut self.destinations[&id];
         if destination.is_inbox() {
-            (stored.key, stored.group) = (None, 0);
+            stored.key = None;
+            stored.group = 0;
         } else {
             self.entry.to_review.insert(id);
         }
@@ -132,7 +142,8 @@ impl Model {
         }
         destination.classify(&mut stored);
         destination.end.0 += 1;
-        let (place, offset) = (destination.place(), destination.end);
+        let place = destination.place();
+        let offset = destination.end;
         destination.messages.put(offset, stored.clone());
         destination.take_slot(offset);
         let is_compacted = destination.topic.retention.last_per_key && stored.key.is_some();
@@ -163,7 +174,8 @@ impl Model {
         let stored = destination.messages.take(&offset).expect("the message is pending");
         let first_of_key =
             stored.key.as_ref().and_then(|_| destination.messages.iter().find(|(_, it)| it.key == stored.key));
-        let (role, unblocked) = (destination.role, first_of_key.map(|(next, _)| *next).filter(|next| *next > offset));
+        let role = destination.role;
+        let unblocked = first_of_key.map(|(next, _)| *next).filter(|next| *next > offset);
         if role == Role::Queue && cause != Removal::Deleted {
             if stored.slot == Slot::Held {
                 self.pass_slot(id, stored.group);

@@ -90,7 +90,8 @@ impl Model {
         name: &Name,
         changes: Vec<QueueSetting>,
     ) -> Result<Outcome, ErrorCode> {
-        let (namespace, mut changes) = (call.namespace(), last_of_each(&changes));
+        let namespace = call.namespace();
+        let mut changes = last_of_each(&changes);
         if let Ok(Destination { id, queue, .. }) = self.queue(namespace, name).cloned() {
             let held = || queue.claims.iter().filter(|(_, release)| self.releases.contains_key(release));
             let is_valid = |change: &QueueSetting| QueueSettings::default().set(change.clone()).is_ok();
@@ -167,7 +168,8 @@ impl Model {
             change_setting(&mut settings, change, is_queue)?;
         }
         // Dead letters must not come back, even through default queues that do not exist yet.
-        let (mut through, mut chosen) = (name.clone(), settings.retry.dead_letter_queue.clone());
+        let mut through = name.clone();
+        let mut chosen = settings.retry.dead_letter_queue.clone();
         for _ in 0..CYCLE_LENGTH_MAX {
             let next = chosen.unwrap_or_else(|| default_dead_letter_queue(&through, false));
             ensure(next != *name, ErrorCode::DeadLetterCycle { through })?;

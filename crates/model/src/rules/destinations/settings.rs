@@ -59,8 +59,10 @@ impl Model {
 
     /// Applies the current retention time to an acked message.
     pub(in crate::rules) fn update_retained(&mut self, id: RegistrationId, offset: Offset) {
-        let (now, inbox) = (self.expiry_stamp().elapsed, &mut self.destinations[&id].inbox);
-        let (retain_ms, kept) = (inbox.settings.retain_ms, &mut inbox.retained[&offset]);
+        let now = self.expiry_stamp().elapsed;
+        let inbox = &mut self.destinations[&id].inbox;
+        let retain_ms = inbox.settings.retain_ms;
+        let kept = &mut inbox.retained[&offset];
         kept.until = (retain_ms > 0).then_some(later(kept.since, retain_ms));
         if kept.until.is_some_and(|until| until <= now) {
             inbox.retained.take(&offset);

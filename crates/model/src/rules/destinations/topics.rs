@@ -20,7 +20,8 @@ impl Destination {
 impl Model {
     pub(in crate::rules) fn ensure_topic(&mut self, call: &Applied, name: &Name) -> Result<(), ErrorCode> {
         if self.topic_id(call.namespace(), name).is_err() {
-            let (name, id) = (Name::filter(name).map_err(malformed)?, self.new_id(call));
+            let name = Name::filter(name).map_err(malformed)?;
+            let id = self.new_id(call);
             self.check_storage(call, limits::OBJECT_COST_BYTES)?;
             self.namespaces[&call.namespace()].topics.put(name.clone(), id);
             self.namespaces[&call.namespace()].topic_owners.put(name, call.owner());
@@ -31,7 +32,8 @@ impl Model {
     /// Also cancels the delayed publishes, which a topic can have without existing. Filter subscriptions stay.
     pub(in crate::rules) fn delete_topic(&mut self, namespace: NamespaceId, name: &Name) -> Result<(), ErrorCode> {
         let last = if self.namespaces.contains_key(&namespace) { self.entry.work.command } else { Id(u64::MAX) };
-        let (to, ids) = (Address::Topic(name.clone()), Id(0)..=last);
+        let to = Address::Topic(name.clone());
+        let ids = Id(0)..=last;
         let cancelled = self.drop_scheduled(Cancellation { namespace, to, log: None, ids });
         self.stop_retaining(namespace, name).or_else(|missing| ensure(cancelled > 0, missing))?;
         self.contents_mut(namespace).topics.take(name);

@@ -33,8 +33,11 @@ impl Model {
         if self.follows_previous_release() {
             return;
         }
-        let (queue, lease, now) = (self.consumers[&id].queue.id, self.consumers[&id].leases[&tag], self.now.elapsed);
-        let (is_acked, error) = (error.is_none(), error.map(|it| shortened(it, limits::SHORT_ERROR_BYTES).to_owned()));
+        let queue = self.consumers[&id].queue.id;
+        let lease = self.consumers[&id].leases[&tag];
+        let now = self.now.elapsed;
+        let is_acked = error.is_none();
+        let error = error.map(|it| shortened(it, limits::SHORT_ERROR_BYTES).to_owned());
         let attempt = Attempt { ended_at: Some(self.now.utc), error, ..self.attempt(id, tag) };
         if is_acked || self.admits_more(queue, attempt.bytes()) {
             let attempts = &mut self.destinations[&queue].messages[&lease.offset].attempts;

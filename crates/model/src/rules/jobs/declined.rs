@@ -39,8 +39,10 @@ impl Model {
         builds.extend(build);
         let has_taker = self.connected(id).any(|(id, _)| self.may_take(*id, Some(&builds)));
         self.destinations[&id].messages[&offset].history.is_suspect = was_suspect && has_taker;
-        let (of, waited_ms) = (&self.destinations[&id], self.now.elapsed.0 - since.0);
-        let (job, lanes) = (&of.messages[&offset], of.declined());
+        let of = &self.destinations[&id];
+        let waited_ms = self.now.elapsed.0 - since.0;
+        let job = &of.messages[&offset];
+        let lanes = of.declined();
         let is_alike = |it: &Stored| (it.message.priority, it.declined_by()) == (job.message.priority, Some(&builds));
         let has_lane =
             lanes.len() < limits::DECLINED_LANES_MAX || lanes.iter().any(|it| is_alike(&of.messages[&it[0]]));
@@ -53,10 +55,12 @@ impl Model {
                 self.dead_letter(id, offset);
                 return LeaseStatus::DeadLettered;
             }
-            (builds, delay_ms) = (BTreeSet::new(), waited_ms.clamp(limits::POSTPONE_MS.0, limits::POSTPONE_MS.1));
+            builds = BTreeSet::new();
+            delay_ms = waited_ms.clamp(limits::POSTPONE_MS.0, limits::POSTPONE_MS.1);
         }
         let job = &mut self.destinations[&id].messages[&offset];
-        (job.declined, job.backoff_from) = (Some((since, builds)), None);
+        job.declined = Some((since, builds));
+        job.backoff_from = None;
         self.give_back(id, offset, delay_ms);
         LeaseStatus::Released
     }
@@ -64,7 +68,8 @@ impl Model {
     /// Deals the declined jobs of at least this priority to the consumers that may take them, one at a time.
     pub(in crate::rules) fn dispatch_declined(&mut self, queue: Id, priority: u8, draining: Option<ConsumerId>) {
         for lane in self.destinations[&queue].declined() {
-            let (of, mut takers) = (&self.destinations[&queue], VecDeque::from(self.in_turn(queue)));
+            let of = &self.destinations[&queue];
+            let mut takers = VecDeque::from(self.in_turn(queue));
             let first = &of.messages[&lane[0]];
             if first.message.priority < priority {
                 return;
@@ -108,7 +113,8 @@ impl Model {
 
     /// The jobs of a lane time out in their order.
     pub(in crate::rules) fn dead_letter_declined(&mut self, id: Id) {
-        let (of, now) = (self.destinations[&id].clone(), self.now.elapsed);
+        let of = self.destinations[&id].clone();
+        let now = self.now.elapsed;
         for lane in self.declined_by_all(&of).into_iter().filter(|_| of.purge.is_none()) {
             for offset in lane.into_iter().take_while(|offset| times_out_at(&of, *offset) <= now) {
                 if self.stops_at(Work::Redrive, self.log_of(id), (0, offset.0, 0)) {

@@ -34,8 +34,10 @@ impl Model {
 
     pub(super) fn end_node(&mut self, job: JobKey, state: JobState) {
         let node = &mut self.nodes[&job];
-        (node.ended, node.is_dead_letter) = (Some(state), state == JobState::DeadLettered);
-        (node.result, node.unique) = (None, None);
+        node.ended = Some(state);
+        node.is_dead_letter = state == JobState::DeadLettered;
+        node.result = None;
+        node.unique = None;
         self.entry.acked_nodes.extend((state == JobState::Acked).then_some(job));
         self.mark(job);
         self.remove_if_unused(job);
@@ -53,7 +55,8 @@ impl Model {
     /// A dead letter that is back in its queue is pending again.
     pub(in crate::rules) fn revive(&mut self, job: JobKey) {
         if let Some(node) = self.nodes.get_mut(&job).filter(|node| node.ended == Some(JobState::DeadLettered)) {
-            (node.ended, node.is_dead_letter) = (None, false);
+            node.ended = None;
+            node.is_dead_letter = false;
             self.mark(job);
         }
     }
@@ -66,7 +69,8 @@ impl Model {
             if !self.reaches(Work::Dependents, 0, (0, steps, 0)) {
                 return;
             }
-            (self.next_marked, steps) = (job.0 + 1, steps + 1);
+            self.next_marked = job.0 + 1;
+            steps += 1;
             self.take_step(job);
         }
         self.next_marked = 0;
@@ -124,7 +128,8 @@ impl Model {
 
     /// Has `job` count the verdict of one dependency, and applies its policy.
     pub(super) fn pass_verdict(&mut self, dependency: JobKey, job: JobKey) {
-        let (verdict, before) = (self.nodes[&dependency].verdict(), self.nodes[&job].verdict());
+        let verdict = self.nodes[&dependency].verdict();
+        let before = self.nodes[&job].verdict();
         let waiter = self.waiter_mut(job);
         waiter.dependencies.iter_mut().filter(|(it, _)| *it == dependency).for_each(|(_, it)| *it = verdict);
         let (cause, what) = match (verdict, waiter.wait.on_failure) {
@@ -156,7 +161,8 @@ impl Model {
                 self.deliver(key);
             } else {
                 let delayed = &mut self.scheduled[&key];
-                (delayed.is_waiting, delayed.due) = (false, due.unwrap_or(Deadline::Elapsed(self.now.elapsed)));
+                delayed.is_waiting = false;
+                delayed.due = due.unwrap_or(Deadline::Elapsed(self.now.elapsed));
             }
         }
     }
@@ -172,19 +178,22 @@ impl Model {
         self.deliver(key);
         let offset = self.destinations[&queue].end;
         let stored = &mut self.destinations[&queue].messages[&offset];
-        (stored.history.last_error, stored.lacks_dependencies) = (Some(error), true);
+        stored.history.last_error = Some(error);
+        stored.lacks_dependencies = true;
         self.dead_letter(queue, offset);
     }
 
     /// Returns the job's queue and its key in the schedule, unless it does not wait or ends with its queue or its sender's account.
     fn end_wait(&mut self, job: JobKey, cause: WaitEnd) -> Option<(Id, u64)> {
-        let (place, key) = (self.queue_of(job)?.place(), self.waiting_copy(job)?);
+        let place = self.queue_of(job)?.place();
+        let key = self.waiting_copy(job)?;
         if self.is_cancelled(&self.scheduled[&key]) {
             self.unschedule_copy(key, Removal::Cancelled);
             return None;
         }
         self.waiter_mut(job).end = Some(cause);
-        let (queue, message) = (place.id, self.scheduled[&key].stored.message.clone());
+        let queue = place.id;
+        let message = self.scheduled[&key].stored.message.clone();
         self.emit(Event::WaitEnded { place, message, cause });
         Some((queue, key))
     }

@@ -62,7 +62,8 @@ impl Model {
         {
             return;
         }
-        let (record, records) = (self.new_record(queue, stored, state), &mut self.destinations[&id].queue.records);
+        let record = self.new_record(queue, stored, state);
+        let records = &mut self.destinations[&id].queue.records;
         for earlier in records.keys_where(|it| record.is_late && it.is_late && it.details.info.id == stored.message.id)
         {
             records[&earlier].is_replaced = true;
@@ -82,9 +83,11 @@ impl Model {
         let origin = stored.message.origin.as_ref();
         details.arguments = details.arguments.slice_ref(start_of(&details.arguments, limits::ARGUMENTS_BYTES_MAX));
         if origin.is_some_and(|it| !it.keeps_arguments) {
-            (details.arguments, details.payload_bytes) = Default::default();
+            details.arguments = Default::default();
+            details.payload_bytes = Default::default();
         }
-        let (sender, since) = (origin.map(|it| it.sender.clone()), self.now.elapsed);
+        let sender = origin.map(|it| it.sender.clone());
+        let since = self.now.elapsed;
         let record = JobRecord { details, sender, is_late: stored.is_late, is_replaced: false, since };
         match origin.is_some() && queue.detail_bytes() + record.detail_bytes() <= self.result_limit(queue) {
             true => record,
@@ -102,7 +105,8 @@ impl Model {
 
     /// Whether a queue may replace the message at `offset` with a result. One that frees space always may.
     pub(super) fn admits_result(&self, id: Id, offset: Offset, result: &Bytes) -> bool {
-        let (of, cost) = (&self.destinations[&id], limits::JOB_RECORD_COST_BYTES + result.len() as u64);
+        let of = &self.destinations[&id];
+        let cost = limits::JOB_RECORD_COST_BYTES + result.len() as u64;
         let message = &of.messages[&offset].message;
         let is_kept =
             of.queue.settings.result_ttl_ms.is_some() || !self.dependents(self.job_key(id, message.id)).is_empty();
@@ -173,7 +177,8 @@ impl Model {
         match (self.job_at(&self.destinations[&queue], at).info.state, at) {
             (JobState::Retrying, Location::Queued(offset)) => self.end_backoff(queue, offset),
             (JobState::Delayed, Location::Scheduled(key)) => {
-                (self.scheduled[&key].due, self.scheduled[&key].was_due) = (Deadline::Elapsed(self.now.elapsed), None)
+                self.scheduled[&key].due = Deadline::Elapsed(self.now.elapsed);
+                self.scheduled[&key].was_due = None;
             }
             _ => return false,
         }
@@ -182,12 +187,16 @@ impl Model {
 
     /// One step of a bulk action.
     pub(super) fn change_jobs(&mut self, actor: &Actor, change: &JobChange) -> Result<Outcome, ErrorCode> {
-        let (of, mut states) = (self.queue(actor.namespace, &change.queue)?, change.action.states().to_vec());
+        let of = self.queue(actor.namespace, &change.queue)?;
+        let mut states = change.action.states().to_vec();
         states.retain(|state| change.states.is_empty() || change.states.contains(state));
         if states.contains(&JobState::DeadLettered) {
             self.authorize(actor, &[Need::On(Action::Manage, Kind::Queue, self.dead_letter_queue(of).to_string())])?;
         }
-        let (queue, as_of, mut changed, mut skipped) = (of.id, change.as_of.unwrap_or(u64::MAX), 0, 0);
+        let queue = of.id;
+        let as_of = change.as_of.unwrap_or(u64::MAX);
+        let mut changed = 0;
+        let mut skipped = 0;
         self.entry.work.stored += change.jobs.len() as u64;
         for (position, id) in (0..).zip(&change.jobs) {
             if !self.reaches_in(Work::JobChange, queue, position) {

@@ -32,10 +32,13 @@ impl Model {
         }
         let (named, nodes) = self.named_dependencies(actor, target.depends_on())?;
         let dependent = target.awaited_by.as_ref().map(|job| self.expecting(actor, job, &named)).transpose()?;
-        let (job, task, from) = (self.job_key(queue, message.id), message.task(), self.sender_of(message.producer));
+        let job = self.job_key(queue, message.id);
+        let task = message.task();
+        let from = self.sender_of(message.producer);
         let (mut outgoing, route) = self.prepare(from, message, Target::Queue(&target.queue), options, None)?;
 
-        let (dependencies, now) = (named.iter().map(|job| (*job, Verdict::Pending)).collect(), self.now.elapsed);
+        let dependencies = named.iter().map(|job| (*job, Verdict::Pending)).collect();
+        let now = self.now.elapsed;
         let waiter = target.wait.clone().map(|wait| Waiter {
             timeout_at: later(now, wait.timeout_ms),
             wait,
@@ -53,7 +56,8 @@ impl Model {
         self.nodes.put(job, Node { sender: Some(Owner::of(actor)), task, waiter, ..Node::default() });
         self.remove_if_unused(job);
         let Some(timeout) = timeout else { return Ok(self.store(&outgoing, &route)) };
-        (outgoing.due, outgoing.is_waiting) = (Some(timeout), true);
+        outgoing.due = Some(timeout);
+        outgoing.is_waiting = true;
         self.store(&outgoing, &route);
         named.into_iter().for_each(|dependency| self.pass_verdict(dependency, job));
         self.release_if_complete(job);
@@ -90,7 +94,8 @@ impl Model {
     /// A dead letter from release 0.2, or from an earlier queue with this name, has failed permanently.
     fn new_node(&self, of: &Destination, id: MessageId) -> Option<Node> {
         let at = self.locate(of, id)?;
-        let (job, copy) = (self.job_at(of, at), self.copy_at(of, at));
+        let job = self.job_at(of, at);
+        let copy = self.copy_at(of, at);
         Some(Node {
             sender: self.sender_at(of, at).cloned(),
             task: copy.map_or(job.task, |it| it.message.counted_task()),
@@ -118,7 +123,9 @@ impl Model {
         };
         self.check_owner(actor, of, job.id)?;
         ensure(node.waiting().is_some_and(Waiter::expects_more), bad(job.id, BadRelation::NotExpecting))?;
-        let (mut pending, mut seen, mut followed) = (vec![key], BTreeSet::new(), 0);
+        let mut pending = vec![key];
+        let mut seen = BTreeSet::new();
+        let mut followed = 0;
         while let Some(next) = pending.pop().filter(|_| !named.is_empty()) {
             ensure(!named.contains(&next), bad(next.1, BadRelation::Cycle))?;
             let dependents = self.dependents(next);
@@ -138,7 +145,10 @@ impl Model {
         Unique { key, mode }: Unique,
         mut options: SendOptions,
     ) -> Result<SendOutcome, SendRejection> {
-        let (of, id, mut since, mut replaced) = (self.destinations[&queue].clone(), message.id, self.now.elapsed, None);
+        let of = self.destinations[&queue].clone();
+        let id = message.id;
+        let mut since = self.now.elapsed;
+        let mut replaced = None;
         if let Some(&(last, first_sent)) = of.queue.unique.get(&key)
             && let Some(at) = self.locate(&of, last).filter(|at| self.holds_key(&of, *at, mode))
         {
@@ -149,7 +159,9 @@ impl Model {
             let left_ms = later(first_sent, max_wait_ms).0.saturating_sub(self.now.elapsed.0);
             if left_ms > 0 && self.dependents(self.job_key(queue, last)).is_empty() {
                 self.check_owner(actor, &of, last)?;
-                (options.delay_ms, since, replaced) = (options.delay_ms.min(left_ms), first_sent, Some((last, at)));
+                options.delay_ms = options.delay_ms.min(left_ms);
+                since = first_sent;
+                replaced = Some((last, at));
             }
         }
         let node = Node { sender: Some(Owner::of(actor)), task: message.task(), unique: Some(key), ..Node::default() };

@@ -65,7 +65,8 @@ impl Model {
             Some(id) => *id,
             None => self.add_release(call, announcement)?,
         };
-        let (mut own, now) = (self.releases[&id].clone(), self.now.elapsed);
+        let mut own = self.releases[&id].clone();
+        let now = self.now.elapsed;
         if now.0 - std::mem::replace(&mut own.announced_at, now).0 > limits::RELEASE_GAP_MS_MAX {
             own.running_since = now;
         }
@@ -74,7 +75,8 @@ impl Model {
         let must_wait = newer.any(|it| is_recent(it.announced_at) || is_recent(own.running_since));
         drop(newer);
         if !must_wait && self.superseding(&own).is_some() {
-            (own.epoch, own.is_pending) = (call.id, true);
+            own.epoch = call.id;
+            own.is_pending = true;
         }
         let announced = Announced { id, superseded: self.superseding(&own).is_some(), pending: own.is_pending };
         self.releases.put(id, own);
@@ -120,10 +122,14 @@ impl Model {
         change: ReleaseChange,
     ) -> Result<Outcome, ErrorCode> {
         let found = self.releases.get(&id).filter(|it| self.may_see_release(&call.actor, it));
-        let (own, now) = (found.ok_or(ErrorCode::NoSuchRelease)?.clone(), self.now.elapsed);
+        let own = found.ok_or(ErrorCode::NoSuchRelease)?.clone();
+        let now = self.now.elapsed;
         match change {
             ReleaseChange::Activate => {
-                let (rank, epoch, running_since, announced_at) = (call.id, call.id, now, now);
+                let rank = call.id;
+                let epoch = call.id;
+                let running_since = now;
+                let announced_at = now;
                 self.releases
                     .put(id, StoredRelease { rank, epoch, is_pending: true, running_since, announced_at, ..own });
                 Ok(Outcome::Done)
@@ -152,7 +158,8 @@ impl Model {
         settings: Vec<QueueSetting>,
         defaults: Option<Vec<QueueSetting>>,
     ) -> Result<Outcome, ErrorCode> {
-        let (own, of) = (&self.releases[&release], self.queue(call.namespace(), name)?);
+        let own = &self.releases[&release];
+        let of = self.queue(call.namespace(), name)?;
         let held_by = |is_holder: &dyn Fn(&StoredRelease) -> bool| {
             let claims = of.queue.claims.iter().filter(|(_, holder)| self.releases.get(holder).is_some_and(is_holder));
             Vec::from_iter(claims.map(|(setting, _)| setting.clone()))
@@ -162,7 +169,9 @@ impl Model {
         let later = held_by(&|it| it.epoch > own.epoch);
         let (mut wanted, withheld): (Vec<_>, Vec<_>) =
             last_of_each(&settings).into_iter().partition(|it| find(&later, it).is_none());
-        let (foreign, mut restored, mut ended) = (held_by(&|it| own.is_foreign(it)), Vec::new(), Vec::new());
+        let foreign = held_by(&|it| own.is_foreign(it));
+        let mut restored = Vec::new();
+        let mut ended = Vec::new();
         for old in held_by(&|it| own.succeeds(it)) {
             let Some(defaults) = defaults.as_ref().filter(|_| find(&settings, &old).is_none()) else { continue };
             let theirs = find(&foreign, &old);
@@ -174,7 +183,8 @@ impl Model {
             }
         }
         ended.extend(wanted.clone());
-        let (id, mut claims) = (of.id, of.queue.claims.clone());
+        let id = of.id;
+        let mut claims = of.queue.claims.clone();
         claims.retain(|(setting, holder)| {
             self.releases.get(holder).is_some_and(|it| own.is_foreign(it) || find(&ended, setting).is_none())
         });
@@ -219,13 +229,16 @@ impl Model {
         }
         let (id, outcome) = found.map_or((call.id, Outcome::Created), |(id, _)| (id, Outcome::Done));
         let stored = &mut self.schedules[&id];
-        (stored.claim, stored.status.declared_by) = (Some((release, schedule)), Some(own.name));
+        stored.claim = Some((release, schedule));
+        stored.status.declared_by = Some(own.name);
         Ok(outcome)
     }
 
     /// A complete declaration pauses the running schedules that are as earlier releases of the application left them.
     fn finish_declaration(&mut self, release: Id, is_complete: bool) -> Outcome {
-        let (own, mut omitted, mut messages) = (self.releases[&release].clone(), Vec::new(), 0);
+        let own = self.releases[&release].clone();
+        let mut omitted = Vec::new();
+        let mut messages = 0;
         for earlier in self.releases.keys_where(|it| is_complete && own.succeeds(it)) {
             self.releases[&earlier].is_pending = false;
             omitted.extend(self.schedules_of(earlier));

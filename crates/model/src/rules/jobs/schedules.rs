@@ -21,7 +21,8 @@ impl StoredSchedule {
 
     /// Leaves out the occurrences up to `now`, without counting them as missed.
     fn skip_to(&mut self, now: Timestamp) {
-        (self.status.handled_up_to, self.status.blocked) = (self.status.handled_up_to.max(now), None);
+        self.status.handled_up_to = self.status.handled_up_to.max(now);
+        self.status.blocked = None;
     }
 }
 
@@ -60,13 +61,15 @@ impl Model {
         name: Name,
         schedule: Schedule,
     ) -> Result<Outcome, ErrorCode> {
-        let (owner, bytes, now) = (call.owner(), schedule_bytes(&schedule), self.now.utc);
+        let owner = call.owner();
+        let bytes = schedule_bytes(&schedule);
+        let now = self.now.utc;
         self.check_schedule(call, &schedule)?;
         let declared = (owner.clone(), Some(schedule.clone()));
         let Some((id, old)) = self.find_schedule(owner.namespace, &name) else {
             self.check_storage(call, bytes)?;
-            let (status, due) =
-                (ScheduleStatus { handled_up_to: now, ..ScheduleStatus::default() }, Some(Timestamp(0)));
+            let status = ScheduleStatus { handled_up_to: now, ..ScheduleStatus::default() };
+            let due = Some(Timestamp(0));
             self.schedules.put(
                 call.id,
                 StoredSchedule {
@@ -104,7 +107,9 @@ impl Model {
 
     /// Returns whether the owner or the definition has changed.
     pub(super) fn replace_schedule(&mut self, call: &Applied, id: Id, schedule: Schedule) -> Result<bool, ErrorCode> {
-        let (old, owner, bytes) = (&self.schedules[&id], call.owner(), schedule_bytes(&schedule));
+        let old = &self.schedules[&id];
+        let owner = call.owner();
+        let bytes = schedule_bytes(&schedule);
         if (&old.owner, &old.schedule) == (&owner, &schedule) {
             return Ok(false);
         }
@@ -116,7 +121,8 @@ impl Model {
         if stored.schedule.timing != schedule.timing {
             stored.skip_to(self.now.utc);
         }
-        (stored.owner, stored.schedule) = (owner, schedule);
+        stored.owner = owner;
+        stored.schedule = schedule;
         stored.revise();
         Ok(true)
     }
@@ -140,7 +146,8 @@ impl Model {
     /// Ignores a step unless it has the current revision, and its instants are new, ascending and not in the future. An
     /// occurrence that is rejected stays due, with those after it.
     pub(in crate::rules) fn advance_schedule(&mut self, first_id: MessageId, step: ScheduleStep) {
-        let (id, now) = (step.schedule, self.now.utc);
+        let id = step.schedule;
+        let now = self.now.utc;
         let instants = Vec::from_iter(step.missed.map(|(_, last)| last).into_iter().chain(step.occurrences.clone()));
         let Some(stored) = self.schedules.get_mut(&id).filter(|stored| {
             (stored.revision == step.revision && stored.due.is_some())
@@ -150,11 +157,15 @@ impl Model {
         }) else {
             return;
         };
-        (stored.revision, stored.due, stored.status.blocked) = (step.revision + 1, step.next, None);
+        stored.revision = step.revision + 1;
+        stored.due = step.next;
+        stored.status.blocked = None;
         if let Some((count, last)) = step.missed {
-            (stored.status.missed, stored.status.handled_up_to) = (stored.status.missed.saturating_add(count), last);
+            stored.status.missed = stored.status.missed.saturating_add(count);
+            stored.status.handled_up_to = last;
         }
-        let (namespace, name) = (stored.owner.namespace, stored.name.clone());
+        let namespace = stored.owner.namespace;
+        let name = stored.name.clone();
         for (message, at) in (first_id.0..).map(Id).zip(step.occurrences) {
             let outcome = match self.overlaps(&self.schedules[&id]) {
                 true => Occurrence::Overlapped,
@@ -197,9 +208,11 @@ impl Model {
         let may_send = self.standing_actor(&owner).is_some_and(|actor| self.meets(actor, &to_send(&schedule.to)));
         ensure(may_send, SendRejection::PermissionDenied)?;
         let sender = self.ensure_anonymous(owner.clone());
-        let (sequence, content) = (Sequence(status.sent + 1), schedule.content_at(&name, at));
+        let sequence = Sequence(status.sent + 1);
+        let content = schedule.content_at(&name, at);
         let composed = Message { sequence, content, ..self.new_message(message, sender, self.id_base.apply(id)) };
-        let (priority, ttl_ms) = (schedule.priority, schedule.ttl_ms.unwrap_or(0));
+        let priority = schedule.priority;
+        let ttl_ms = schedule.ttl_ms.unwrap_or(0);
         let options = SendOptions { priority, ttl_ms, ..SendOptions::default() };
         self.send_as((owner, sender), composed, &schedule.to.target(), options)?;
         self.issue_receipts();

@@ -55,7 +55,8 @@ impl Model {
     /// Leases suspects to an idle consumer, and returns whether the limits allowed any. A group of several is at most half as
     /// large as the one that any of them last died in.
     pub(in crate::rules) fn isolate_group(&mut self, id: ConsumerId) -> bool {
-        let (queue, mut size) = (self.consumers[&id].queue.id, self.consumers[&id].credit());
+        let queue = self.consumers[&id].queue.id;
+        let mut size = self.consumers[&id].credit();
         let of = &self.destinations[&queue];
         for (held, offset) in self.within_limits(of, of.suspects()).into_iter().enumerate() {
             size = size.min(self.destinations[&queue].messages[&offset].died_among / 2);

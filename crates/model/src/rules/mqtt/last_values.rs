@@ -78,7 +78,8 @@ impl Model {
     /// A namespace may use three quarters of what the others leave of the allowance, and an inbox three quarters of what the
     /// others leave of that. One page, or one message, always fits.
     fn fits_replay_allowance(&self, id: RegistrationId, bytes: u64) -> bool {
-        let (own, allowance) = (&self.destinations[&id], self.quotas.offline_bytes.min(limits::REPLAY_BYTES_MAX));
+        let own = &self.destinations[&id];
+        let allowance = self.quotas.offline_bytes.min(limits::REPLAY_BYTES_MAX);
         let limit = [false, true].into_iter().fold(allowance, |limit, is_neighbour| {
             let others =
                 self.destinations.values().filter(|it| it.id != id && (it.namespace == own.namespace) == is_neighbour);

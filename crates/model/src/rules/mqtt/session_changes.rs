@@ -118,10 +118,12 @@ impl Model {
         source: &Source,
         subscription: SessionSubscription,
     ) -> Result<(), ErrorCode> {
-        let (subscriptions, limit) = (&self.sessions[&id].subscriptions, limits::SESSION_SUBSCRIPTIONS_MAX as u64);
+        let subscriptions = &self.sessions[&id].subscriptions;
+        let limit = limits::SESSION_SUBSCRIPTIONS_MAX as u64;
         let previous = subscriptions.get(source).copied();
         ensure(previous.is_some() || subscriptions.count() < limit, ErrorCode::TooManySubscriptions { limit })?;
-        let (is_shared, limit) = (|it: &&Source| !matches!(it, Source::Topics(_)), limits::SESSION_SHARED_MAX as u64);
+        let is_shared = |it: &&Source| !matches!(it, Source::Topics(_));
+        let limit = limits::SESSION_SHARED_MAX as u64;
         let fits = previous.is_some()
             || !is_shared(&source)
             || (subscriptions.keys().filter(is_shared).count() as u64) < limit;
@@ -133,7 +135,8 @@ impl Model {
                 || self.permits_in(&call.actor, session, Action::Subscribe, Kind::Topic, it)
         };
         let is_partial = |source: &&Source| matches!(source, Source::Topics(it) if !is_exempt(it));
-        let (count, limit) = (subscriptions.keys().filter(is_partial).count(), limits::SESSION_PARTIAL_FILTERS_MAX);
+        let count = subscriptions.keys().filter(is_partial).count();
+        let limit = limits::SESSION_PARTIAL_FILTERS_MAX;
         let fits = previous.is_some() || !is_partial(&source) || count < limit;
         ensure(fits, ErrorCode::TooManySubscriptions { limit: limit as u64 })?;
         let supersedes = previous != Some(subscription) && !self.destinations[&id].messages.is_empty();
@@ -181,7 +184,8 @@ impl Model {
     }
 
     fn set_filter(&mut self, id: Id, filter: &str, subscribed: Option<Subscribed>) {
-        let (subscriptions, key) = (&mut self.destinations[&id].subscriptions, (valid_name(filter), Binding::Filter));
+        let subscriptions = &mut self.destinations[&id].subscriptions;
+        let key = (valid_name(filter), Binding::Filter);
         match subscribed {
             Some(subscribed) => subscriptions.put(key, subscribed),
             None => _ = subscriptions.take(&key),

@@ -85,7 +85,8 @@ impl Model {
         let client = self.inbox(call.namespace(), name).map(|client| client.id);
         let id = client.unwrap_or_else(|| self.add_client(call, name, new.server.clone()));
         let attached = self.connect_inbox(call, id, Attachment { request: None, ..new }, false);
-        let (producer, is_resumed) = (self.add_producer(call, id, None), self.sessions.contains_key(&id));
+        let producer = self.add_producer(call, id, None);
+        let is_resumed = self.sessions.contains_key(&id);
         self.report_session(id, if is_resumed { SessionEvent::Resumed } else { SessionEvent::Started });
         self.unschedule(Removal::Cancelled, self.is_delayed_will(id));
         let will = will.map(|(will, content)| {
@@ -130,8 +131,8 @@ impl Model {
 
     /// Recognizes the will of a session while its delay lasts.
     fn is_delayed_will(&self, id: RegistrationId) -> impl Fn(&Delayed) -> bool + use<> {
-        let (will, now) =
-            (self.sessions.get(&id).and_then(|it| it.will.as_ref()).map(|(_, message)| message.id), self.now);
+        let will = self.sessions.get(&id).and_then(|it| it.will.as_ref()).map(|(_, message)| message.id);
+        let now = self.now;
         move |delayed| {
             Some(delayed.stored.message.id) == will && delayed.destination.is_none() && !delayed.due.is_due(now)
         }
@@ -162,10 +163,12 @@ impl Model {
             return;
         };
         let due = Deadline::Elapsed(later(self.now.elapsed, delay_ms.min(max_delay_ms)));
-        let (timestamp, expires) = (self.now.utc, due.end_of_ttl(ttl_ms));
+        let timestamp = self.now.utc;
+        let expires = due.end_of_ttl(ttl_ms);
         let stored =
             Stored::with_key(Message { timestamp, due: due.utc(self.now), expires, ..Message::clone(&message) });
-        let (namespace, to) = (self.destinations[&id].namespace, Address::Topic(topic));
+        let namespace = self.destinations[&id].namespace;
+        let to = Address::Topic(topic);
         let owner = Some(self.sessions[&id].owner.clone());
         self.schedule(Delayed {
             namespace,

@@ -55,13 +55,16 @@ impl Model {
             self.blame_server(id, None);
         } else if from != to {
             let will = &mut self.wills[&will];
-            (will.is_lost, will.superseded_at, will.last_value_at) = (true, None, None);
+            will.is_lost = true;
+            will.superseded_at = None;
+            will.last_value_at = None;
         }
     }
 
     /// A tick shows that its process was working when it formed the batch.
     pub(in crate::rules) fn mark_alive(&mut self, origin: Origin, formed_at: Time) {
-        let (process, at) = (self.process(origin), formed_at.min(self.now.elapsed));
+        let process = self.process(origin);
+        let at = formed_at.min(self.now.elapsed);
         for id in self.wills.keys_where(|it| it.process == process && it.alive_at < at) {
             self.wills[&id].alive_at = at;
         }
@@ -77,7 +80,8 @@ impl Model {
         changes_last_value: bool,
     ) {
         let Some(topic) = message.topic.clone().map(|topic| (namespace, topic)) else { return };
-        let (now, via) = (Some(self.now.elapsed), origin.map(|it| self.process(it)));
+        let now = Some(self.now.elapsed);
+        let via = origin.map(|it| self.process(it));
         let own = self.wills.get(&self.id_base.strip(message.producer));
         let own = own.filter(|it| origin.is_some() && it.topic == topic).map(|it| it.content.clone());
         for id in self.wills.keys_where(|it| it.topic == topic && (it.is_lost || Some(it.process) != via)) {

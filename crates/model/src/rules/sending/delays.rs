@@ -129,7 +129,8 @@ impl Model {
     pub(in crate::rules) fn sweep_delayed(&mut self) -> bool {
         let own = &self.entry.work;
         let resumed = own.reports.resumed.iter().find(|it| (it.step, it.work) == (own.step, Work::DelayedSweep));
-        let (from, mut is_complete) = (resumed.map(|it| it.position), true);
+        let from = resumed.map(|it| it.position);
+        let mut is_complete = true;
         let time = |due| match due {
             Deadline::Elapsed(time) => i128::from(time.0.min(i64::MAX as u64)),
             Deadline::Utc(instant) => (1 << 63) + i128::from(instant.0.min(i64::MAX as u64)),
@@ -145,7 +146,8 @@ impl Model {
             if Some(position) < from || !self.reaches(Work::DelayedSweep, 0, position) {
                 is_complete &= !is_cancelled && resumes_at.is_none();
             } else if let Some(due) = resumes_at {
-                (self.scheduled[&key].due, self.scheduled[&key].was_due) = (due, None);
+                self.scheduled[&key].due = due;
+                self.scheduled[&key].was_due = None;
             } else if is_cancelled {
                 self.unschedule_copy(key, Removal::Cancelled);
             }
@@ -228,7 +230,8 @@ impl Model {
             Vec::from_iter(self.pending().filter(|(.., it)| is_copy(it)).map(|(of, offset, _)| (of.id, offset)))
         {
             let copy = &mut self.destinations[&id].messages[&offset];
-            (copy.message, copy.entered_at) = (message.clone(), message.visible_at);
+            copy.message = message.clone();
+            copy.entered_at = message.visible_at;
         }
         for key in self.scheduled.keys_where(|it| is_copy(&it.stored)) {
             self.scheduled[&key].stored.message = message.clone();
@@ -247,7 +250,8 @@ impl Model {
     fn unschedule_some(&mut self, cause: Removal, mut keys: Vec<u64>) -> (u64, Option<(u64, Id)>) {
         keys.sort_by_key(|key| self.scheduled[key].stored.message.id);
         for (count, key) in (0..).zip(&keys) {
-            let (destination, id) = (self.scheduled[key].destination, self.scheduled[key].stored.message.id);
+            let destination = self.scheduled[key].destination;
+            let id = self.scheduled[key].stored.message.id;
             let log = destination.map_or(id.0, |it| self.log_of(it));
             if !self.reaches(Work::Cancellation, log, (0, id.0, 0)) {
                 return (count, Some((log, id)));

@@ -35,7 +35,8 @@ impl Event {
         is_resend: bool,
     ) -> Self {
         let (message, repeats_key) = result.as_ref().map_or((Id(0), false), |ack| (ack.message, ack.duplicate));
-        let (result, duplicate) = (result.map(|ack| ack.outcome), is_resend || repeats_key);
+        let result = result.map(|ack| ack.outcome);
+        let duplicate = is_resend || repeats_key;
         Self::Sent { producer, sequence, result, duplicate, message, repeats_key }
     }
 }
@@ -79,7 +80,9 @@ impl Model {
         sender: Id,
         request_id: Option<RequestId>,
     ) -> ProducerId {
-        let (id, owner, last_used) = (self.new_id(call), call.owner(), self.now.elapsed);
+        let id = self.new_id(call);
+        let owner = call.owner();
+        let last_used = self.now.elapsed;
         self.producers.put(id, Producer { sender, owner, request_id, last_used, ..Producer::default() });
         id
     }
@@ -194,7 +197,8 @@ impl Model {
                 fingerprint.is_none_or(|again| first.fingerprint.as_ref().map_or(was_denied, |it| it == again));
             return ensure(is_same, SendFailure::ContentMismatch).map(|()| Some(first.ack));
         }
-        let (expected, max_in_flight) = (Sequence(producer.last.0 + 1), self.quotas.producer_max_in_flight);
+        let expected = Sequence(producer.last.0 + 1);
+        let max_in_flight = self.quotas.producer_max_in_flight;
         ensure(numbering.sequence == expected, SendFailure::Gap { expected })?;
         ensure(producer.sends.count() < max_in_flight.into(), SendFailure::TooManyInFlight { max_in_flight })?;
         Ok(None)

@@ -11,7 +11,8 @@ impl Model {
     /// Reserves capacity in the sender's inbox, so that the receipt cannot be lost.
     pub(super) fn track(&mut self, sender: RegistrationId, message: &Arc<Message>) {
         self.destinations[&sender].inbox.receipt_slots += 1;
-        let (producer, outcome) = (message.producer, DeliveryOutcome::default());
+        let producer = message.producer;
+        let outcome = DeliveryOutcome::default();
         self.tracked.put(message.id, Tracked { message: message.clone(), sender, producer, outcome });
     }
 
@@ -49,7 +50,8 @@ impl Model {
         for tracked in std::mem::take(&mut self.entry.due_receipts) {
             if let Some(producer) = self.producers.get_mut(&tracked.producer) {
                 producer.last_receipt += 1;
-                let (owner, index) = (producer.owner.clone(), producer.last_receipt);
+                let owner = producer.owner.clone();
+                let index = producer.last_receipt;
                 producer.receipts.put(index, tracked.clone());
                 self.emit(Event::Receipt { owner, index, tracked });
             } else if self.destinations.contains_key(&tracked.sender) {
@@ -63,7 +65,8 @@ impl Model {
         sender.inbox.receipt_slots -= 1;
         if sender.role != Role::Anonymous {
             // No command's ordinal has this bit set, so the id is unused.
-            let (id, sequence) = (Id(tracked.message.id.0 | 1 << 15), tracked.message.sequence);
+            let id = Id(tracked.message.id.0 | 1 << 15);
+            let sequence = tracked.message.sequence;
             let receipt = Some(DeliveryReceipt { producer, sequence, outcome: tracked.outcome });
             let message = Message { sequence, receipt, ..self.new_message(id, tracked.sender, producer) };
             self.append(tracked.sender, Stored::new(message), Arrival::Receipt);

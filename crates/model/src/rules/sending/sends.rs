@@ -97,7 +97,8 @@ impl Model {
         for group in groups {
             let ids = Id(call.id.0 + position)..Id(call.id.0 + position + u64::from(group.count));
             for index in 0..group.count as usize {
-                let (numbering, options) = (first.nth(position), group.options_of(index));
+                let numbering = first.nth(position);
+                let options = group.options_of(index);
                 let content = contents.split_to(sizes[position as usize] as usize);
                 let id = Id(call.id.0 + position);
                 let message = |model: &Self| {
@@ -235,8 +236,11 @@ impl Model {
         replaced: Option<(Id, Load)>,
     ) -> Result<(Outgoing<'a>, Route), SendRejection> {
         let outgoing = self.address(from, message, to, options);
-        let (route, sender, caller) = (self.route(&outgoing, &[], replaced)?, outgoing.sender, outgoing.owner.clone());
-        let (mut routed, freed) = ((outgoing, route), replaced.map_or(0, |(_, load)| load.bytes));
+        let route = self.route(&outgoing, &[], replaced)?;
+        let sender = outgoing.sender;
+        let caller = outgoing.owner.clone();
+        let mut routed = (outgoing, route);
+        let freed = replaced.map_or(0, |(_, load)| load.bytes);
         self.admit(&caller, options.idempotency_key.map(|_| sender), std::slice::from_mut(&mut routed), freed)?;
         Ok(routed)
     }
@@ -251,9 +255,12 @@ impl Model {
         mut freed: u64,
     ) -> Result<(), SendRejection> {
         let Some(mut budget) = self.budget(caller.namespace, None) else { return Ok(()) };
-        let (owner, mut others, mut copies) = (|id: Id| &self.destinations[&id].account, Vec::new(), 0);
+        let owner = |id: Id| &self.destinations[&id].account;
+        let mut others = Vec::new();
+        let mut copies = 0;
         for (it, route) in routed.iter() {
-            let (cost, change) = (it.stored.message.cost(), it.options.last_value);
+            let cost = it.stored.message.cost();
+            let change = it.options.last_value;
 
             others.extend(
                 ((it.is_publish() && it.due.is_some()) || change == Some(LastValue::Set)).then_some((caller, cost)),
@@ -316,11 +323,13 @@ impl Model {
         let due = instant.map_or(Deadline::Elapsed(later(self.now.elapsed, options.delay_ms)), Deadline::Utc);
         let deadlines = options.deadline.map(Deadline::Elapsed).into_iter().chain(due.end_of_ttl(options.ttl_ms));
         message.expires = deadlines.min_by_key(|deadline| deadline.remaining_ms(self.now));
-        (message.due, message.priority) = (due.utc(self.now), options.priority);
+        message.due = due.utc(self.now);
+        message.priority = options.priority;
         if let Target::Topic(topic) = to {
             message.topic = Some(valid_name(topic));
         }
-        let (due, stored) = (Some(due).filter(|due| !due.is_due(self.now)), Stored::with_key(message));
+        let due = Some(due).filter(|due| !due.is_due(self.now));
+        let stored = Stored::with_key(message);
         Outgoing { namespace: owner.namespace, owner, sender, to, options, due, is_waiting: false, stored }
     }
 
@@ -333,7 +342,8 @@ impl Model {
         acked: Option<(Id, Load)>,
     ) -> Result<Route, SendRejection> {
         use SendRejection::*;
-        let (namespace, options) = (outgoing.namespace, outgoing.options);
+        let namespace = outgoing.namespace;
+        let options = outgoing.options;
 
         ensure(!options.receipt || self.has_capacity(outgoing.sender, Load::receipts(1)), NoCapacityForReceipt)?;
         let is_full = |id: Id| {
@@ -347,7 +357,8 @@ impl Model {
             Target::Client(name) => only(self.inbox(namespace, name).ok_or(NoSuchClient)?.id, InboxFull),
             Target::Queue(name) => only(self.usable_queue(namespace, name).or(Err(NoSuchQueue))?.id, QueueFull),
             Target::Clients(names) => {
-                let (mut route, mut unreached) = (Route::default(), Unreached::default());
+                let mut route = Route::default();
+                let mut unreached = Unreached::default();
                 for (index, name) in names.iter().enumerate() {
                     match self.inbox(namespace, name) {
                         None => unreached.unknown |= 1 << index,
@@ -405,7 +416,8 @@ impl Model {
         }
         let mut audience = BTreeSet::new();
         for subscriber in self.destinations.values().filter(|it| it.namespace == namespace) {
-            let (session, is_offline) = (self.sessions.get(&subscriber.id), self.is_offline(subscriber));
+            let session = self.sessions.get(&subscriber.id);
+            let is_offline = self.is_offline(subscriber);
             let is_clean = session.is_some_and(|it| it.expiry_ms == Some(0) && it.owns_registration);
             for ((filter, _), it) in subscriber.subscriptions.iter() {
                 if !covers(filter, topic) || (it.is_of_session && is_hidden(topic, filter)) {
@@ -491,7 +503,8 @@ impl Model {
         self.mark_publish(namespace, &stored.message, self.entry.origin, options.last_value.is_some());
         let offset = self.distribute(&stored, route, Arrival::Sent);
         self.change_last_value(outgoing.owner.clone(), &stored.message, options.last_value);
-        let (inboxes, full) = (route.recipients.len() as u32, route.skipped.len() as u32);
+        let inboxes = route.recipients.len() as u32;
+        let full = route.skipped.len() as u32;
         match outgoing.to {
             Target::Client(_) | Target::Queue(_) => SendOutcome::Accepted(offset),
             _ if !route.logs.is_empty() => SendOutcome::Retained { offset, inboxes, full },
@@ -554,10 +567,12 @@ impl Model {
                 self.commit_cursor(call, cursor, *offset, false).expect("the cursor is open")
             }
         }
-        let (mut inboxes, mut full) = (0, 0);
+        let mut inboxes = 0;
+        let mut full = 0;
         for (outgoing, route) in results {
             self.store(&outgoing, &route);
-            (inboxes, full) = (inboxes + route.recipients.len() as u32, full + route.skipped.len() as u32);
+            inboxes += route.recipients.len() as u32;
+            full += route.skipped.len() as u32;
         }
         Ok(SendOutcome::Reached { inboxes, full })
     }

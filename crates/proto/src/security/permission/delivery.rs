@@ -83,7 +83,8 @@ impl<'a> Delivery<'a> {
         permissions: impl IntoIterator<Item = &'p Permission>,
         filled: &mut u64,
     ) -> TopicRights {
-        let (is_at_home, mut manages) = (subject.namespace == namespace, false);
+        let is_at_home = subject.namespace == namespace;
+        let mut manages = false;
         // The first matching rule in this order decides: deny, grant, fallback deny, fallback grant.
         let mut deciding: Option<(bool, bool)> = None;
         for permission in permissions {
@@ -134,7 +135,8 @@ mod tests {
 
     /// The rights, which must be those of `Grants`, and the number of patterns that were filled in.
     fn check(user: &str, texts: &[&str], session: Option<&str>, topic: &str) -> (TopicRights, u64) {
-        let (grants, mut filled) = (grants(user, texts).in_session(session), 0);
+        let grants = grants(user, texts).in_session(session);
+        let mut filled = 0;
         let permissions: Vec<Permission> = texts.iter().map(|it| it.parse().unwrap()).collect();
         let subject = grants.actor().subject.as_ref().unwrap();
         let rights = Delivery::new(topic, session).rights(grants.namespace(), subject, &permissions, &mut filled);
@@ -163,7 +165,8 @@ mod tests {
             for (user, topic) in topics.into_iter().flat_map(|topic| [("a", topic), ("+", topic)]) {
                 let mut seen = Vec::new();
                 for session in sessions.into_iter().map(Some).chain([None]) {
-                    let (class, rights) = (Delivery::new(topic, session).class(), check(user, &pair, session, topic).0);
+                    let class = Delivery::new(topic, session).class();
+                    let rights = check(user, &pair, session, topic).0;
                     seen.push((class, rights));
                     assert!(
                         class.is_none() || seen.iter().all(|it| it.0 != class || it.1 == rights),

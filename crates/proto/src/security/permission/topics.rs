@@ -126,7 +126,8 @@ impl Grants {
 
     /// Whether these grants allow all that `earlier` did on topics.
     pub(super) fn keeps_topics(&self, earlier: &Self) -> bool {
-        let (granted, denied) = (BTreeSet::from_iter(&self.rules), BTreeSet::from_iter(&earlier.denies));
+        let granted = BTreeSet::from_iter(&self.rules);
+        let denied = BTreeSet::from_iter(&earlier.denies);
         let has_new_deny = self.denies.iter().any(|deny| !denied.contains(deny));
         // The denies that applied before are found once per action and rank. Once per grant, that takes cubic time.
         let mut applied: BTreeMap<(Action, bool), BTreeSet<(&str, bool)>> = BTreeMap::new();
@@ -260,8 +261,8 @@ mod tests {
 
     #[test]
     fn new_deny_is_a_revocation() {
-        let (all, most) =
-            (grants("a", &["publish topic:>"]), grants("a", &["publish topic:>", "deny publish topic:a"]));
+        let all = grants("a", &["publish topic:>"]);
+        let most = grants("a", &["publish topic:>", "deny publish topic:a"]);
         assert!(all.includes_all(&most) && !most.includes_all(&all));
         assert!(grants("a", &["publish topic:>", "deny publish topic:a", "send queue:q"]).includes_all(&most));
     }

@@ -63,9 +63,11 @@ impl Totals {
     }
 
     fn replace(&mut self, resource: Resource, before: Amount, after: Amount) {
-        let (amount, bytes) = (&mut self.amounts[resource as usize], after.bytes.wrapping_sub(before.bytes));
+        let amount = &mut self.amounts[resource as usize];
+        let bytes = after.bytes.wrapping_sub(before.bytes);
         amount.count = amount.count.wrapping_add(after.count.wrapping_sub(before.count));
-        (amount.bytes, self.bytes) = (amount.bytes.wrapping_add(bytes), self.bytes.wrapping_add(bytes));
+        amount.bytes = amount.bytes.wrapping_add(bytes);
+        self.bytes = self.bytes.wrapping_add(bytes);
     }
 }
 

@@ -121,7 +121,8 @@ pub(in crate::catalog) fn sum<'a>(samples: impl Iterator<Item = &'a Sample>) -> 
 
 /// Keeps the samples with the most traffic and backlog. The choice is the same on every server.
 fn busiest(samples: impl Iterator<Item = (u64, Sample)>) -> Samples {
-    let (mut by_id, mut is_truncated) = (Vec::new(), false);
+    let mut by_id = Vec::new();
+    let mut is_truncated = false;
     let mut truncate = |by_id: &mut Vec<(u64, Sample)>| {
         if by_id.len() > SAMPLES_MAX {
             by_id.select_nth_unstable_by_key(SAMPLES_MAX, |(id, sample)| {

@@ -43,7 +43,8 @@ impl Catalog {
         while let Some(key) = self.changes.unmeasured.pop() {
             if let Some(destination) = self.destinations.try_get_mut(key) {
                 destination.is_unmeasured = false;
-                let (bytes, keys) = (destination.stored_bytes(), destination.details().idempotency_keys);
+                let bytes = destination.stored_bytes();
+                let keys = destination.details().idempotency_keys;
                 let replayed = counted_bytes(destination.inbox.usage.replayed, destination.inbox.usage.replayed_bytes);
                 self.charge_destination(key, Accounted { bytes, keys, offline: self.offline_bytes(key), replayed });
             }
@@ -58,7 +59,8 @@ impl Catalog {
     pub(crate) fn charge_destination(&mut self, key: u32, after: Accounted) {
         let destination = self.destinations.get_mut(key);
         let before = std::mem::replace(&mut destination.accounted, after);
-        let (owner, key) = (destination.account, ObjectKey(destination.log_id().0, None));
+        let owner = destination.account;
+        let key = ObjectKey(destination.log_id().0, None);
         let keys = |it: Accounted| Amount { count: it.keys, bytes: it.keys.saturating_mul(IDEMPOTENCY_KEY_COST_BYTES) };
         self.accounts.charge(owner, Resource::IdempotencyKeys, key.clone(), keys(before), keys(after));
         self.accounts.charge_session(owner, (before.offline, before.replayed), (after.offline, after.replayed));

@@ -51,7 +51,8 @@ impl Budget {
 
     /// What `owner` holds and may hold, unless only the limit of its namespace applies to it.
     pub fn share_of(&self, catalog: &Catalog, owner: Principal) -> Option<(u64, u64)> {
-        let (limit, account) = (self.limit()?, catalog.accounts.get(owner)?);
+        let limit = self.limit()?;
+        let account = catalog.accounts.get(owner)?;
         let actor = &account.record.actor;
         if catalog.access.is_deleted(actor) || catalog.access.is_admin(actor) {
             return None;
@@ -68,7 +69,8 @@ impl Budget {
         owner: Principal,
         amount: u64,
     ) -> Result<(), ShareExceeded> {
-        let (resource, after) = (self.resource, self.used.saturating_add(amount));
+        let resource = self.resource;
+        let after = self.used.saturating_add(amount);
         if let Some((scope, limit)) = self.of_cluster.filter(|(_, limit)| after > *limit) {
             return Err(ShareExceeded { resource, scope, limit });
         }
@@ -117,7 +119,8 @@ impl Budget {
     /// Whether `bytes` that are charged to `from` may move into the destination at `key`. A move stores nothing new, so
     /// only the receiver's share limits it. That has a reserve, and is at least a sixteenth of the namespace's limit.
     pub fn admits_move(&self, catalog: &Catalog, from: Principal, key: u32, bytes: u64) -> bool {
-        let (owner, floor) = (catalog.destinations.get(key).account, self.limit().unwrap_or(u64::MAX) / 16);
+        let owner = catalog.destinations.get(key).account;
+        let floor = self.limit().unwrap_or(u64::MAX) / 16;
         let fits = |(own, limit): (u64, u64)| own.saturating_add(bytes) <= with_reserve(limit).max(floor);
         owner == from
             || self.is_ample_for(bytes)
@@ -201,13 +204,15 @@ impl Catalog {
 
     /// Whether the destination at `key` may store `bytes` more for a message that it has, within its owner's reserves.
     pub(crate) fn admits_more(&mut self, key: u32, bytes: u64) -> bool {
-        let (namespace, owner) = (self.destinations.get(key).namespace, self.destinations.get(key).account);
+        let namespace = self.destinations.get(key).namespace;
+        let owner = self.destinations.get(key).account;
         self.budget(namespace, None).is_none_or(|mut budget| budget.claim_with_reserve(self, owner, bytes))
     }
 
     /// Whether a message that counts `bytes` may move from the destination at `from` to that at `to`.
     pub(crate) fn admits_move(&mut self, from: u32, to: u32, bytes: u64) -> bool {
-        let (namespace, owner) = (self.destinations.get(from).namespace, self.destinations.get(from).account);
+        let namespace = self.destinations.get(from).namespace;
+        let owner = self.destinations.get(from).account;
         self.budget(namespace, None).is_none_or(|budget| budget.admits_move(self, owner, to, bytes))
     }
 
@@ -218,7 +223,8 @@ impl Catalog {
         if origin.routes_dead_letters() {
             return true;
         }
-        let (namespace, owner) = (origin.namespace, origin.account);
+        let namespace = origin.namespace;
+        let owner = origin.account;
         match self.destinations.queue_key(namespace, &self.dead_letter_queue(origin)) {
             Some(target) => self.admits_move(key, target, bytes),
             None => {

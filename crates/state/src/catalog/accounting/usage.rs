@@ -29,7 +29,8 @@ impl Limits {
 impl Catalog {
     /// See [`crate::StateMachine::namespace_info`].
     pub(crate) fn namespace_info(&self, id: NamespaceId) -> Option<NamespaceInfo> {
-        let (namespace, names) = (self.access.namespaces.get(&id)?, self.destinations.names(id));
+        let namespace = self.access.namespaces.get(&id)?;
+        let names = self.destinations.names(id);
         Some(NamespaceInfo {
             name: namespace.record.name.clone(),
             quotas: namespace.record.quotas,
@@ -114,7 +115,8 @@ impl Catalog {
     /// Whether the log's policy is drop-oldest and dropping all pending messages would free enough capacity. An inbox
     /// drops nothing while it has replayed last values: those could be the oldest, and free no capacity.
     pub(crate) fn can_free_capacity(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
-        let (limits, usage) = (self.limits(key), &self.destinations.get(key).inbox.usage);
+        let limits = self.limits(key);
+        let usage = &self.destinations.get(key).inbox.usage;
         limits.overflow == Overflow::DropOldest
             && usage.replayed == 0
             && !limits.are_exceeded(usage.reserved + extra_slots, usage.reserved_bytes, bytes)
@@ -166,7 +168,8 @@ impl Catalog {
     fn is_full_of_dead_letters(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
         let destination = self.destinations.get(key);
         let Some(((count, size), allowed)) = self.dead_letters_of(destination) else { return false };
-        let (mut limits, inbox) = (self.limits(key), &destination.inbox);
+        let mut limits = self.limits(key);
+        let inbox = &destination.inbox;
         limits.max_messages = limits.max_messages.saturating_sub(count.saturating_sub(allowed.max_messages));
         limits.max_bytes = limits.max_bytes.saturating_sub(size.saturating_sub(allowed.max_bytes));
         match limits.overflow == Overflow::DropOldest {
@@ -197,13 +200,15 @@ impl Catalog {
 
     /// By how many messages and bytes a log that drops its oldest messages exceeds its limits.
     pub(crate) fn excess(&self, key: u32) -> (u64, u64) {
-        let (limits, destination) = (self.limits(key), self.destinations.get(key));
+        let limits = self.limits(key);
+        let destination = self.destinations.get(key);
         if limits.overflow != Overflow::DropOldest {
             return (0, 0);
         }
-        let (inbox, tier) = (&destination.inbox, destination.tier());
-        let (slots, bytes) =
-            (inbox.used_slots().saturating_add(tier.messages), inbox.used_bytes().saturating_add(tier.bytes));
+        let inbox = &destination.inbox;
+        let tier = destination.tier();
+        let slots = inbox.used_slots().saturating_add(tier.messages);
+        let bytes = inbox.used_bytes().saturating_add(tier.bytes);
         (slots.saturating_sub(limits.max_messages), counted_bytes(slots, bytes).saturating_sub(limits.max_bytes))
     }
 }

@@ -43,7 +43,8 @@ impl BindingKeys {
     ///
     /// All patterns advance together, so a node is visited at most once per word, however many `#` precede it.
     pub fn matching(&self, key: &str, work: &mut WorkBudget) -> impl Iterator<Item = &Id> + use<'_> {
-        let (mut nodes, mut buffer) = (BTreeSet::new(), String::new());
+        let mut nodes = BTreeSet::new();
+        let mut buffer = String::new();
         self.enter(Some(""), &mut nodes, &mut buffer);
         work.spend(nodes.len() as u64);
         for word in key.split('.').filter(|_| !key.is_empty()) {
@@ -51,7 +52,8 @@ impl BindingKeys {
                 if work.is_spent() {
                     break;
                 }
-                let (before, repeated) = (nodes.len(), (node == "#." || node.ends_with(".#.")).then_some(node));
+                let before = nodes.len();
+                let repeated = (node == "#." || node.ends_with(".#.")).then_some(node);
                 for next in [repeated, self.child(node, word, &mut buffer), self.child(node, "*", &mut buffer)] {
                     self.enter(next, &mut nodes, &mut buffer);
                 }
@@ -83,7 +85,8 @@ mod tests {
     use super::*;
 
     fn units_to_match(patterns: impl Iterator<Item = String>, key: &str, matches: usize) -> u64 {
-        let (mut keys, mut work) = (BindingKeys::default(), WorkBudget::of(u64::MAX));
+        let mut keys = BindingKeys::default();
+        let mut work = WorkBudget::of(u64::MAX);
         patterns.zip(0..).for_each(|(pattern, id)| keys.insert(&pattern, Id(id)));
         assert_eq!(keys.matching(key, &mut work).count(), matches);
         work.spent()
@@ -97,7 +100,8 @@ mod tests {
 
     #[test]
     fn work_is_not_exponential_in_wildcards() {
-        let (pattern, key) = ("#.a.".repeat(60) + "b", "a.".repeat(120) + "c");
+        let pattern = "#.a.".repeat(60) + "b";
+        let key = "a.".repeat(120) + "c";
         assert!(units_to_match(std::iter::once(pattern), &key, 0) <= 2 * 121 * 121);
     }
 }

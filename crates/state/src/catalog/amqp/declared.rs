@@ -53,6 +53,8 @@ impl Declared {
 
 impl Declared {
     pub fn abandon(&mut self, now: Time) {
-        (self.exclusive_to, self.is_abandoned, self.check_at) = (None, true, Some(now));
+        self.exclusive_to = None;
+        self.is_abandoned = true;
+        self.check_at = Some(now);
     }
 }

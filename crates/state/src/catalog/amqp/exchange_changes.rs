@@ -152,13 +152,15 @@ impl Catalog {
 
     /// Holds a namespace and a user to their shares of [`BINDINGS_MAX`].
     fn check_binding_count(&self, namespace: NamespaceId, owner: Principal) -> Result<(), RoutingError> {
-        let (mut held, mut limit) = (self.exchanges.binding_count(), BINDINGS_MAX);
+        let mut held = self.exchanges.binding_count();
+        let mut limit = BINDINGS_MAX;
         for (has_share, own) in [
             (self.access.namespaces.len() > 1, self.exchanges.count_in(namespace)),
             (self.has_share(owner), self.exchanges.count_owned_by(owner)),
         ] {
             if has_share {
-                (held, limit) = (own, share(limit.saturating_sub(held.saturating_sub(own))));
+                limit = share(limit.saturating_sub(held.saturating_sub(own)));
+                held = own;
             }
         }
         if held < limit { Ok(()) } else { Err(RoutingError::TooMany { objects: "bindings".into(), limit }) }

@@ -22,7 +22,8 @@ impl Destination {
     /// Those are taken to have the average size.
     pub fn is_too_long(&self, (messages, bytes): (u64, u64), leased: u64) -> bool {
         let Some(declared) = self.declared() else { return false };
-        let (ready, rules) = (self.ready(), &declared.rules);
+        let ready = self.ready();
+        let rules = &declared.rules;
         let length = ready.saturating_add(messages).saturating_sub(leased);
         let left =
             || u128::from(declared.ready_bytes) * u128::from(ready.saturating_sub(leased)) / u128::from(ready.max(1));

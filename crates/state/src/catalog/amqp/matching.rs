@@ -72,7 +72,8 @@ impl<'a> Search<'a> {
     }
 
     fn visit(&mut self, exchange: Exchange<'a>) {
-        let (exchanges, before) = (&self.catalog.exchanges, self.queues.len() + self.pending.len());
+        let exchanges = &self.catalog.exchanges;
+        let before = self.queues.len() + self.pending.len();
         match (exchanges.keys(exchange.id), exchange.kind) {
             (None, _) => {}
             (Some(index), kind @ (ExchangeKind::Fanout | ExchangeKind::Headers)) => self.follow(index.all(), kind),
@@ -173,7 +174,11 @@ impl Catalog {
         keys: &[&str],
         head: &[u8],
     ) -> Option<Matched> {
-        let ((table, grants, pending, queues), work) = (Default::default(), WorkBudget::of(ROUTE_UNITS_MAX));
+        let table = Default::default();
+        let grants = Default::default();
+        let pending = Default::default();
+        let queues = Default::default();
+        let work = WorkBudget::of(ROUTE_UNITS_MAX);
         let mut search = Search { catalog: self, namespace, keys, head, table, grants, pending, queues, work };
         match exchange {
             "" => search.visit_default(None),

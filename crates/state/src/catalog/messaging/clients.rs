@@ -137,7 +137,8 @@ impl Catalog {
         request_id: RequestId,
         owner: u32,
     ) -> ProducerId {
-        let (id, client) = (self.id_base.apply(context.id), self.destinations.get_mut(owner));
+        let id = self.id_base.apply(context.id);
+        let client = self.destinations.get_mut(owner);
         let key =
             self.producers.insert(Producer::new(id, owner, context.principal(), client.id, request_id, self.time));
         client.producers.insert(request_id, key);

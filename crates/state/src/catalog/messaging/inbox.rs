@@ -176,7 +176,8 @@ mod tests {
     use crate::index::log::Span;
 
     fn filled(count: u16) -> (Inbox, Spans) {
-        let (mut inbox, spans) = (Inbox::default(), Spans::default());
+        let mut inbox = Inbox::default();
+        let spans = Spans::default();
         inbox.log.append(Span { count, ..Span::single(Id(1)) }, None);
         (inbox, spans)
     }

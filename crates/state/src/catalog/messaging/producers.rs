@@ -238,7 +238,8 @@ impl Producers {
     }
 
     pub fn insert(&mut self, producer: Producer) -> u32 {
-        let (id, checked) = (producer.id, producer.last_checked);
+        let id = producer.id;
+        let checked = producer.last_checked;
         self.internal += u64::from(producer.is_internal());
         let key = self.producers.insert(producer) as u32;
         let existing = self.by_id.insert(id, key);

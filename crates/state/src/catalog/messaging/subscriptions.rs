@@ -49,7 +49,8 @@ impl Catalog {
 
     /// The id of a topic or a family, which is created if it is missing.
     pub(crate) fn ensure_topic(&mut self, context: CommandContext<'_>, name: &str) -> Result<TopicId, ErrorCode> {
-        let (id, namespace) = (context.id, context.namespace());
+        let id = context.id;
+        let namespace = context.namespace();
         if let Some(existing) = self.topics.id_of(namespace, name) {
             return Ok(existing);
         }
@@ -109,8 +110,8 @@ impl Catalog {
         let subscriber = self.destinations.get(key).id;
         let existing = self.topics.id_of(context.namespace(), filter).and_then(|id| self.topics.get(id));
         if !existing.is_some_and(|topic| topic.subscribers().contains_key(&subscriber)) {
-            let (count, limit) =
-                (existing.map_or(0, |it| it.subscribers().len()), self.subscriber_limit(subscribed.by));
+            let count = existing.map_or(0, |it| it.subscribers().len());
+            let limit = self.subscriber_limit(subscribed.by);
             self.check_subscription_limit(key)?;
             if count >= limit {
                 return Err(ErrorCode::TopicFull { limit: limit as u64 });
@@ -150,8 +151,8 @@ impl Catalog {
 
     /// Adds a filter subscription of a client or a queue, or replaces it. The filter must be valid.
     pub(crate) fn add_filter(&mut self, key: u32, filter: &str, subscribed: Subscribed) {
-        let (&Destination { id: subscriber, namespace, .. }, filter) =
-            (self.destinations.get(key), Filter::from(filter));
+        let &Destination { id: subscriber, namespace, .. } = self.destinations.get(key);
+        let filter = Filter::from(filter);
         self.remove_ended_filter(subscriber, filter.clone());
         // Ended filters cost no quota, so new ones must not outpace their removal.
         if let Some((client, ended)) =
@@ -179,7 +180,9 @@ impl Catalog {
     pub(crate) fn end_session_filters(&mut self, key: u32, session: &mut StoredSession) -> u64 {
         let Destination { id, namespace, config, .. } = self.destinations.get(key);
         let (id, namespace, Some(config)) = (*id, *namespace, config) else { return 0 };
-        let (examined, mut owners, mut others) = (config.filters.len() as u64, BTreeSet::new(), Vec::new());
+        let examined = config.filters.len() as u64;
+        let mut owners = BTreeSet::new();
+        let mut others = Vec::new();
         for (filter, subscribed) in &config.filters {
             owners.insert(subscribed.by);
             others.extend((subscribed.feed == Feed::Always).then(|| filter.clone()));
@@ -309,7 +312,8 @@ impl Catalog {
         index: &Index,
     ) -> Result<Outcome, RequestError> {
         let (key, position) = self.check_cursor(context.acting, open)?;
-        let (log, end) = (self.destinations.get(key).log_id(), Offset(self.destinations.get(key).inbox.end()));
+        let log = self.destinations.get(key).log_id();
+        let end = Offset(self.destinations.get(key).inbox.end());
         if up_to > end {
             return Err(ErrorCode::OffsetOutOfRange { end }.into());
         }
@@ -317,7 +321,8 @@ impl Catalog {
         let passed = lag_at(position)?.saturating_sub(lag_at(up_to.0)?);
         let cursor = self.cursors.entry(log, &open.name);
         cursor.meter.end(self.time, ReleaseReason::Acked, passed);
-        (cursor.position, cursor.last_seen) = (position.max(up_to.0), self.time);
+        cursor.position = position.max(up_to.0);
+        cursor.last_seen = self.time;
         cursor.consumer.take_if(|_| close);
         self.changes.touch(DirtyKey::Cursor(log, open.name.clone()));
         Ok(Outcome::Done)

@@ -271,7 +271,8 @@ impl Topics {
     /// Removes one of a client's [`EndedFilters`] from the index. Returns whether it was one.
     pub fn remove_ended(&mut self, client: RegistrationId, filter: &Filter) -> bool {
         let Some(ended) = self.ended.get_mut(&client) else { return false };
-        let (namespace, was_ended) = (ended.namespace, ended.filters.remove(filter).is_some());
+        let namespace = ended.namespace;
+        let was_ended = ended.filters.remove(filter).is_some();
         if ended.filters.is_empty() {
             self.ended.remove(&client);
         }
@@ -316,7 +317,8 @@ impl Topics {
     }
 
     fn search(&self, namespace: NamespaceId, topic: &str) -> Matches {
-        let (mut subscriptions, mut examined) = (Vec::new(), 0);
+        let mut subscriptions = Vec::new();
+        let mut examined = 0;
         let prefixes_visited = self.visit_matches(namespace, topic, &mut |filter, subscribers| {
             let wanted = subscribers.iter().filter(|(_, (_, it))| it.feed == Feed::Always || !is_hidden(topic, filter));
             let wanted = wanted.filter(|(id, (_, it))| !self.has_ended(**id, filter, it));

@@ -39,7 +39,8 @@ impl Catalog {
         if feed == Feed::Always {
             return Some(Policy { is_offline: false, when_full });
         }
-        let (is_offline, may_be_lost) = (self.is_offline(key), is_at_most_once || feed == Feed::AtMostOnce);
+        let is_offline = self.is_offline(key);
+        let may_be_lost = is_at_most_once || feed == Feed::AtMostOnce;
         let skips = may_be_lost || (is_offline && self.quotas.offline_when_full == WhenFull::Skip);
         let policy = Policy { is_offline, when_full: if skips { WhenFull::Skip } else { when_full } };
         (!is_offline || !may_be_lost || self.quotas.offline_qos0).then_some(policy)

@@ -49,7 +49,8 @@ impl Catalog {
         }
         let mut by_server = BTreeMap::<_, Vec<_>>::new();
         for (key, feed) in subscribers {
-            let (session, client) = (self.session(key)?, self.destinations.get(key));
+            let session = self.session(key)?;
+            let client = self.destinations.get(key);
             let ends_with_connection = session.expiry_ms == Some(0) && session.owns_registration;
             if feed? == Feed::Always || !session.is_connected() || !ends_with_connection {
                 return None;

@@ -22,7 +22,8 @@ impl Catalog {
     pub(crate) fn watch_will(&mut self, context: CommandContext<'_>, topic: &str, digest: u64) {
         if self.rules().watches_wills() {
             let quick_hash = quick_hash(context.namespace(), topic);
-            let (topic, process) = (topic_schedule(context.namespace(), Some(topic)), self.process_key(context.origin));
+            let topic = topic_schedule(context.namespace(), Some(topic));
+            let process = self.process_key(context.origin);
             self.put_will(
                 context.id,
                 WatchedWill { topic, quick_hash, digest, process, connected_at: self.time, counts_at_loss: None },
@@ -90,7 +91,8 @@ impl Catalog {
         changes_last_value: bool,
     ) {
         let Some((topic, wills)) = self.wills_on(namespace, topic) else { return };
-        let (now, via) = (self.time, sender.map(|(origin, _)| self.process_key(origin)));
+        let now = self.time;
+        let via = sender.map(|(origin, _)| self.process_key(origin));
         // One command creates the producer of a connection and its will, so they have the same id.
         let own = sender.and_then(|(_, producer)| self.wills.by_id.get(&self.id_base.strip(producer)));
         let own = own.copied().filter(|will| will.topic == topic);
@@ -116,7 +118,8 @@ impl Catalog {
 
     /// Records that `origin` was running after it had applied the entries up to `formed_at`.
     pub(crate) fn mark_alive(&mut self, origin: Origin, formed_at: Time) {
-        let (key, at) = (self.process_key(origin), formed_at.min(self.time));
+        let key = self.process_key(origin);
+        let at = formed_at.min(self.time);
         if self.wills.users(key) > 0 && at > self.wills.mark(key).at {
             self.mark_mut(key).at = at;
         }

@@ -98,7 +98,8 @@ impl Wills {
 
     /// Removes a will, and returns the marks that were removed with it.
     pub fn remove(&mut self, id: MessageId) -> Option<Vec<MarkKey>> {
-        let (will, mut removed) = (self.by_id.remove(&id)?, Vec::new());
+        let will = self.by_id.remove(&id)?;
+        let mut removed = Vec::new();
         for key in will.keys() {
             if let Some(users) = self.users.get_mut(&key).filter(|users| **users > 1) {
                 *users -= 1;
@@ -136,7 +137,8 @@ impl Wills {
 
     fn published_since_loss(&self, id: MessageId) -> Option<[bool; 3]> {
         let will = self.by_id.get(&id)?;
-        let (keys, counts) = (will.publishes(), will.counts_at_loss?);
+        let keys = will.publishes();
+        let counts = will.counts_at_loss?;
         Some(std::array::from_fn(|index| self.mark(keys[index]).count > counts[index]))
     }
 }

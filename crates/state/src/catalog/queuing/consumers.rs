@@ -427,7 +427,8 @@ impl Consumers {
 
     /// Stores a new or changed consumer, and updates the indexes.
     pub fn put(&mut self, Taken { id, consumer, filed: before }: Taken) {
-        let (after, queue) = (consumer.filing(), (consumer.queue, id));
+        let after = consumer.filing();
+        let queue = (consumer.queue, id);
         if !before.is_live && before.ended.is_none() {
             self.by_request.insert(consumer.attachment.request_id, id);
         }

@@ -74,7 +74,8 @@ impl Destination {
     /// The offset of the job `id`, if it has arrived in order.
     fn search(&self, index: &Index, id: MessageId) -> io::Result<Option<u64>> {
         let log = &self.inbox.log;
-        let (mut low, mut high) = (log.floor() + 1, log.end());
+        let mut low = log.floor() + 1;
+        let mut high = log.end();
         while low <= high {
             let middle = low + (high - low) / 2;
             let Some(found) = log.first(&index.spans, middle, high)? else {
@@ -164,7 +165,8 @@ impl Catalog {
 
     /// Describes one message in the log of `queue`.
     pub(crate) fn queued_job(&self, index: &Index, queue: &Destination, message: Located) -> io::Result<FoundJob> {
-        let (id, offset) = (message.span.first_message(), message.first);
+        let id = message.span.first_message();
+        let offset = message.first;
         let annotation = queue.annotation(index, offset)?.unwrap_or_default().into_owned();
         let holder = self.holder_of(queue, offset);
         let state = match (holder, annotation.retry_at) {
@@ -206,7 +208,8 @@ impl Catalog {
     /// The job `id` of `queue`, if its dead-letter queue has it.
     fn dead_letter(&self, index: &Index, queue: &Destination, id: MessageId) -> io::Result<Option<FoundJob>> {
         let Some(key) = self.dead_letter_key(queue) else { return Ok(None) };
-        let (dead_letters, mut after) = (self.destinations.get(key), 0);
+        let dead_letters = self.destinations.get(key);
+        let mut after = 0;
         for _ in 0..COPIES_EXAMINED_MAX {
             let Some(offset) = dead_letters.offset_of(index, id, after)? else { break };
             if let Some(job) = self.dead_job(index, queue, key, dead_letters.message_at(index, offset)?)? {
@@ -227,8 +230,10 @@ impl Catalog {
     ) -> io::Result<Option<FoundJob>> {
         let dead = self.destinations.get(holder).history(index, message.first)?.and_then(|history| history.dead_letter);
         Ok(dead.filter(|dead| dead.origin == queue.address()).map(|dead| {
-            let (id, attempts, error, ended_at) =
-                (message.span.first_message(), dead.attempts, dead.error, Some(dead.at));
+            let id = message.span.first_message();
+            let attempts = dead.attempts;
+            let error = dead.error;
+            let ended_at = Some(dead.at);
             let info = JobInfo { attempts, error, ended_at, ..JobInfo::new(id, JobState::DeadLettered) };
             FoundJob { info, place: Place::DeadLetter(holder, message) }
         }))
@@ -238,7 +243,8 @@ impl Catalog {
 /// The job `id`, if `queue` has a record of its end. That of a late arrival is the more recent one.
 pub(crate) fn recorded_job(index: &Index, queue: &Destination, id: MessageId) -> io::Result<Option<FoundJob>> {
     for (is_late, lowest) in [(true, id), (false, Id(0))] {
-        let (from, to) = (ended_key(queue.log_id(), is_late, id), ended_key(queue.log_id(), is_late, lowest));
+        let from = ended_key(queue.log_id(), is_late, id);
+        let to = ended_key(queue.log_id(), is_late, lowest);
         if let Some(([.., first], row)) = index.ended.first(from, to)?
             && let Some(job) = FoundJob::ended(Id(!first), &row, id.0 - !first)
         {

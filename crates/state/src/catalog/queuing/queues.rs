@@ -49,7 +49,8 @@ impl Catalog {
 
     /// Number of messages that a queue may lease now.
     pub(crate) fn leasable(&self, key: u32) -> io::Result<u64> {
-        let (destination, queue) = (self.destinations.get(key), self.queue(key)?);
+        let destination = self.destinations.get(key);
+        let queue = self.queue(key)?;
         if self.is_halted(destination, queue) {
             return Ok(0);
         }
@@ -174,7 +175,8 @@ impl Catalog {
             settings.set(change)?;
         }
         // A default dead-letter queue may be missing now, but will be created, so the chain continues through it.
-        let (mut queue, mut policy) = (name.clone(), &settings.retry);
+        let mut queue = name.clone();
+        let mut policy = &settings.retry;
         for _ in 0..DEAD_LETTER_CHAIN_MAX {
             let next = policy.dead_letter_queue.clone().unwrap_or_else(|| default_dead_letter_queue(&queue, false));
             if next == *name {
@@ -182,7 +184,8 @@ impl Catalog {
             }
             let existing =
                 self.destinations.queue_key(namespace, &next).map(|key| self.destinations.get(key).retry_policy());
-            (queue, policy) = (next, existing.unwrap_or(const { &RetryPolicy::UNLIMITED }));
+            queue = next;
+            policy = existing.unwrap_or(const { &RetryPolicy::UNLIMITED });
         }
         Ok(settings)
     }

@@ -147,7 +147,8 @@ impl Default for Access {
             tokens_by_user: BTreeSet::new(),
             tokens_by_removal: BTreeSet::new(),
         };
-        let (name, quotas) = (constant(DEFAULT_NAMESPACE), NamespaceQuotas::default());
+        let name = constant(DEFAULT_NAMESPACE);
+        let quotas = NamespaceQuotas::default();
         access.insert_namespace(
             NamespaceId::DEFAULT,
             NamespaceRecord { name, quotas, deleted_users: Tombstones::default(), traffic: BTreeMap::new() },

@@ -109,7 +109,9 @@ impl Catalog {
         change: AccessChange,
         emit: EffectSink<'_>,
     ) -> Result<(), RequestError> {
-        let (id, now, roles_max) = (context.namespace(), self.utc, self.rules().roles_max());
+        let id = context.namespace();
+        let now = self.utc;
+        let roles_max = self.rules().roles_max();
         if let added @ 1.. = self.bytes_added_by(id, &change) {
             self.check_access_storage(context.acting, added)?;
         }
@@ -124,7 +126,8 @@ impl Catalog {
                 let current = namespace.user_mut(&user)?.roles.clone();
                 let roles = roles.map(|change| namespace.changed_roles(&current, change)).transpose()?;
                 let record = namespace.user_mut(&user)?;
-                (record.roles, record.disabled) = (roles.unwrap_or(current), disabled.unwrap_or(record.disabled));
+                record.roles = roles.unwrap_or(current);
+                record.disabled = disabled.unwrap_or(record.disabled);
                 AccessKey::User(id, user)
             }
             AccessChange::SetPasswordHash { user, hash } => {
@@ -277,7 +280,9 @@ impl Catalog {
 
     /// Ignores the limits on users and tokens, because it is the way back in.
     fn install_admin_token(&mut self, added_by: Id, hash: TokenHash) -> AccessKey {
-        let (namespace, admin, created_at) = (NamespaceId::DEFAULT, constant(ADMIN), self.utc);
+        let namespace = NamespaceId::DEFAULT;
+        let admin = constant(ADMIN);
+        let created_at = self.utc;
         // If the user was disabled or demoted, its credentials may be compromised, and must not regain access.
         let is_locked_out =
             self.access.user(namespace, &admin).is_some_and(|user| user.disabled || !user.roles.contains(&admin));
@@ -295,7 +300,8 @@ impl Catalog {
                 created_at,
             };
             let user = default.users.entry(admin.clone()).or_insert(new);
-            (user.roles, user.disabled) = (vec![admin.clone()], false);
+            user.roles = vec![admin.clone()];
+            user.disabled = false;
             user.password.take_if(|_| is_locked_out);
         }
         self.access.summary.installed.insert(hash.id());
@@ -313,7 +319,8 @@ impl Catalog {
 
     fn create_namespace(&mut self, name: Name, quotas: Vec<NamespaceQuota>) -> Result<AccessKey, ErrorCode> {
         NameKind::Server.check(&name).map_err(|error| ErrorCode::InvalidSetting(error.to_string()))?;
-        let (kind, exists) = (AccessKind::Namespace, self.access.namespace_id(&name).is_some());
+        let kind = AccessKind::Namespace;
+        let exists = self.access.namespace_id(&name).is_some();
         check_new(kind, &name, exists, self.access.namespaces.len(), NAMESPACES_MAX)?;
         let quotas = changed_quotas(NamespaceQuotas::default(), quotas)?;
         let id = self
@@ -334,8 +341,10 @@ impl Catalog {
     /// The id of the namespace `name`, if it may be deleted.
     pub(crate) fn deletable_namespace(&self, name: &Name, with_contents: bool) -> Result<NamespaceId, ErrorCode> {
         let id = self.access.namespace_id(name).ok_or_else(|| not_found(AccessKind::Namespace, name))?;
-        let (names, topics) = (self.destinations.names(id), self.topics.count_in(id));
-        let (clients, queues) = (names.client_count(), names.queue_count());
+        let names = self.destinations.names(id);
+        let topics = self.topics.count_in(id);
+        let clients = names.client_count();
+        let queues = names.queue_count();
         let in_use = |reason| Err(ErrorCode::InUse { kind: AccessKind::Namespace, reason });
         if id == NamespaceId::DEFAULT {
             return in_use("the default namespace always exists".to_owned());

@@ -33,7 +33,8 @@ impl Access {
         let token = self.tokens.get(&hash.id()).filter(|token| token.hash == hash);
         let token = token.ok_or(AuthFailure::UnknownToken)?;
         check_expiry(token.expires_at, now)?;
-        let (proof, expires_at) = (Proof::Token(hash.id()), token.expires_at);
+        let proof = Proof::Token(hash.id());
+        let expires_at = token.expires_at;
         let login = match &token.kind {
             TokenKind::Api { user, .. } => Login {
                 subject: self.stored_subject(token.namespace, user).ok_or(AuthFailure::Revoked)?,
@@ -91,7 +92,8 @@ impl Access {
         if user.is_some_and(|user| user.disabled) {
             return Err(AuthFailure::Disabled);
         }
-        let (mut proof, mut below) = (login.proof, Id(u64::MAX));
+        let mut proof = login.proof;
+        let mut below = Id(u64::MAX);
         while let Proof::Token(id) = proof {
             // A session is younger than the token that started it. That rules out a revoked token that was added again.
             let token = self.tokens.get(&id).filter(|token| token.added_by < below);
@@ -101,7 +103,8 @@ impl Access {
             match &token.kind {
                 TokenKind::Api { .. } => break,
                 TokenKind::Session(parent) | TokenKind::Ticket(parent) => {
-                    (proof, below) = (parent.proof, token.added_by)
+                    proof = parent.proof;
+                    below = token.added_by;
                 }
             }
         }

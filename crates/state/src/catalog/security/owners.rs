@@ -39,7 +39,8 @@ impl<'a> PublishChecks<'a> {
     }
 
     fn rights(&mut self, owner: Principal, log: LogId) -> Option<TopicRights> {
-        let (catalog, access) = (self.catalog, &self.catalog.access);
+        let catalog = self.catalog;
+        let access = &self.catalog.access;
         let actor = catalog.standing_actor(owner)?;
         let Some(subject) = &actor.subject else { return Some(TopicRights::ALL) };
         let depends = *self.depends_on_client_id.entry(owner).or_insert_with(|| access.depends_on_client_id(actor));

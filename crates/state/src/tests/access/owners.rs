@@ -62,7 +62,8 @@ impl Fixture {
 
     /// Dead-letters the messages of a queue, and returns the outcome for the last one, if it has any.
     fn dead_letter_all(&mut self, actor: &Actor, queue: &str) -> Option<LeaseStatus> {
-        let (request_id, max_bytes) = (self.new_id(), u32::MAX);
+        let request_id = self.new_id();
+        let max_bytes = u32::MAX;
         let receive = Command::Receive {
             request_id,
             queue,
@@ -130,7 +131,8 @@ fn expired_jwt_suspends_subscriptions_until_the_next_one_but_cancels_no_message(
         Actor { namespace: DEFAULT, subject: Some(Arc::new(subject)) }
     };
     let first = jwt("app", Timestamp(0));
-    let (inbox, producer) = (fixture.register_as(&first, "ann"), fixture.open_as(&first));
+    let inbox = fixture.register_as(&first, "ann");
+    let producer = fixture.open_as(&first);
     fixture.subscribe_as(&first, "ann", ">");
     fixture.send_as(&first, producer, Target::Client("ann"), delayed());
     fixture.pass(10);
@@ -145,7 +147,8 @@ fn expired_jwt_suspends_subscriptions_until_the_next_one_but_cancels_no_message(
 fn delayed_message_waits_while_its_sender_lacks_the_permission() {
     let mut fixture = Fixture::default();
     let ann = fixture.stored_user("ann", &["send client:bob"]);
-    let (inbox, producer) = (fixture.register("bob"), fixture.open_as(&ann));
+    let inbox = fixture.register("bob");
+    let producer = fixture.open_as(&ann);
     fixture.send_as(&ann, producer, Target::Client("bob"), delayed());
     for (roles, pending, suspended) in [(&[][..], 0, 1), (&["ann"], 1, 0)] {
         fixture.set_roles("ann", roles);
@@ -175,8 +178,10 @@ fn dead_letters_go_to_the_default_queue_while_their_route_is_suspended() {
 #[test]
 fn deleting_a_user_ends_what_acts_for_it_and_frees_the_names() {
     let mut fixture = Fixture::default();
-    let (ann, eve) = (fixture.stored_user("ann", &["admin"]), fixture.stored_user("eve", &[]));
-    let (inbox, producer) = (fixture.register("bob"), fixture.open_as(&ann));
+    let ann = fixture.stored_user("ann", &["admin"]);
+    let eve = fixture.stored_user("eve", &[]);
+    let inbox = fixture.register("bob");
+    let producer = fixture.open_as(&ann);
     fixture.subscribe_as(&server(DEFAULT), "bob", "wills");
     fixture.subscribe_as(&ann, "bob", ">");
     fixture.send_as(&ann, producer, Target::Client("bob"), delayed());
@@ -203,7 +208,8 @@ fn deleting_a_user_ends_what_acts_for_it_and_frees_the_names() {
 #[ignore = "slow; run by tests/slow"]
 fn anonymous_producers_are_limited_per_user_and_end_with_it() {
     let mut fixture = Fixture::default();
-    let (guest, shop) = (fixture.stored_user("guest", &[]), fixture.stored_user("shop", &[]));
+    let guest = fixture.stored_user("guest", &[]);
+    let shop = fixture.stored_user("shop", &[]);
     let limit = u64::from(ANONYMOUS_PRODUCERS_MAX);
     assert_eq!(fixture.flood(&guest, limit + 1, |id| samples::open_producer(id.into(), ANONYMOUS)), limit);
     fixture.open_as(&shop);
@@ -232,7 +238,8 @@ fn namespace_cannot_take_all_topics_and_is_deleted_with_them() {
 #[ignore = "slow; run by tests/slow"]
 fn user_at_its_share_of_results_can_still_free_space() {
     let mut fixture = Fixture::default();
-    let (greedy, modest) = (fixture.stored_user("greedy", &[]), fixture.stored_user("modest", &[]));
+    let greedy = fixture.stored_user("greedy", &[]);
+    let modest = fixture.stored_user("modest", &[]);
     fixture.set_quota(1 << 20);
     let create = |topic| Operation::CreateTopic { topic: name(topic) };
     fixture.flood(&greedy, 50_000, |id| create("a").command(u128::from(id + 1) << 64));
@@ -244,12 +251,15 @@ fn user_at_its_share_of_results_can_still_free_space() {
 #[test]
 fn user_cannot_fill_the_storage_quota_for_the_others() {
     let mut fixture = Fixture::default();
-    let (greedy, modest) = (fixture.stored_user("greedy", &[]), fixture.stored_user("modest", &[]));
+    let greedy = fixture.stored_user("greedy", &[]);
+    let modest = fixture.stored_user("modest", &[]);
     fixture.set_quota(16 << 10);
-    let (_, producer) = (fixture.register_as(&greedy, "greedy"), fixture.open_as(&greedy));
+    fixture.register_as(&greedy, "greedy");
+    let producer = fixture.open_as(&greedy);
     let send = |_| fixture.send_as(&greedy, producer, Target::Client("greedy"), SendOptions::default());
     assert!(matches!(Vec::from_iter((0..64).map(send))[63], SendOutcome::Rejected(SendRejection::ShareExceeded(_))));
-    let (_, producer) = (fixture.register_as(&modest, "modest"), fixture.open_as(&modest));
+    fixture.register_as(&modest, "modest");
+    let producer = fixture.open_as(&modest);
     let outcome = fixture.send_as(&modest, producer, Target::Client("modest"), SendOptions::default());
     assert_eq!(outcome, SendOutcome::Accepted(Offset(1)));
 }
@@ -257,7 +267,8 @@ fn user_cannot_fill_the_storage_quota_for_the_others() {
 #[test]
 fn each_user_has_a_few_sessions_beyond_the_storage_quota() {
     let mut fixture = Fixture::default();
-    let (greedy, modest) = (fixture.stored_user("greedy", &[]), fixture.stored_user("modest", &[]));
+    let greedy = fixture.stored_user("greedy", &[]);
+    let modest = fixture.stored_user("modest", &[]);
     fixture.set_quota(1);
     assert!(fixture.connect(&greedy, "persistent", None).is_err());
     let admitted = (0..=RESERVED_SESSIONS).filter(|id| fixture.connect(&greedy, &id.to_string(), Some(0)).is_ok());
@@ -268,7 +279,8 @@ fn each_user_has_a_few_sessions_beyond_the_storage_quota() {
 #[test]
 fn client_of_one_user_takes_no_session_or_change_from_another() {
     let mut fixture = Fixture::default();
-    let (ann, eve) = (fixture.stored_user("ann", &[]), fixture.stored_user("eve", &[]));
+    let ann = fixture.stored_user("ann", &[]);
+    let eve = fixture.stored_user("eve", &[]);
     fixture.register_as(&eve, "prepared");
     assert_eq!(fixture.connect(&ann, "prepared", None), Err(ErrorCode::NotOwner));
     fixture.connect(&ann, "device", None).unwrap();
@@ -279,7 +291,9 @@ fn client_of_one_user_takes_no_session_or_change_from_another() {
 fn user_cannot_fill_the_storage_quota_through_the_inbox_of_an_administrator() {
     let mut fixture = Fixture::default();
     let ann = fixture.stored_user("ann", &[]);
-    let (_, producer) = (["full", "other"].map(|client| fixture.register(client)), fixture.open_as(&ann));
+    fixture.register("full");
+    fixture.register("other");
+    let producer = fixture.open_as(&ann);
     fixture.set_quota(16 << 10);
     (0..64).for_each(|_| _ = fixture.send_as(&ann, producer, Target::Client("full"), delayed()));
     assert!(matches!(fixture.send_as(&ann, producer, Target::Client("other"), delayed()), SendOutcome::Scheduled(_)));
@@ -289,8 +303,9 @@ fn user_cannot_fill_the_storage_quota_through_the_inbox_of_an_administrator() {
 fn copies_of_delayed_publishes_and_of_clears_stay_near_the_storage_quota() {
     let change = |change| SendOptions { last_value: Some(change), ..SendOptions::default() };
     for first in [delayed(), change(LastValue::Set)] {
-        let (mut fixture, admin, names) =
-            (Fixture::default(), server(DEFAULT), Vec::from_iter((0..12).map(|id| id.to_string())));
+        let mut fixture = Fixture::default();
+        let admin = server(DEFAULT);
+        let names = Vec::from_iter((0..12).map(|id| id.to_string()));
         fixture.state.catalog.feature_level = restante_proto::FeatureLevel::SESSIONS;
         let producer = fixture.open_as(&admin);
         names.iter().for_each(|topic| _ = fixture.send_as(&admin, producer, Target::Topic(topic), first));
@@ -311,7 +326,8 @@ fn copies_of_delayed_publishes_and_of_clears_stay_near_the_storage_quota() {
 
 #[test]
 fn send_that_displaces_the_oldest_message_is_admitted_at_the_storage_quota() {
-    let (mut fixture, admin) = (Fixture::default(), server(DEFAULT));
+    let mut fixture = Fixture::default();
+    let admin = server(DEFAULT);
     let settings = vec![QueueSetting::MaxMessages(Some(1)), QueueSetting::Overflow(Overflow::DropOldest)];
     fixture.operate_as(&admin, Operation::CreateQueue { queue: name("ring"), settings }).unwrap();
     let producer = fixture.open_as(&admin);
@@ -326,7 +342,8 @@ fn send_that_displaces_the_oldest_message_is_admitted_at_the_storage_quota() {
 
 #[test]
 fn deleting_delayed_messages_spares_a_will_that_is_not_scheduled_yet() {
-    let (mut fixture, admin) = (Fixture::default(), server(DEFAULT));
+    let mut fixture = Fixture::default();
+    let admin = server(DEFAULT);
     let inbox = fixture.register("bob");
     fixture.subscribe_as(&admin, "bob", "wills");
     fixture.connect(&admin, "device", None).unwrap();
@@ -405,17 +422,22 @@ fn due_publish_waits_for_the_share_of_a_subscriber_that_must_get_it() {
 #[ignore = "slow; run by tests/slow"]
 fn clients_of_one_user_do_not_get_the_broadcasts_of_another_rejected() {
     let mut fixture = Fixture::default();
-    let (greedy, modest) = (fixture.stored_user("greedy", &[]), fixture.stored_user("modest", &[]));
+    let greedy = fixture.stored_user("greedy", &[]);
+    let modest = fixture.stored_user("modest", &[]);
     let producers = [&greedy, &modest].map(|user| fixture.open_as(user));
     fixture.flood(&greedy, FANOUT_MAX as u64, |id| register(u128::from(id + 1) << 64, id.to_string().leak()));
-    let (sequence, confirmed, to, options) = (Sequence(1), Sequence(0), Target::Broadcast, SendOptions::default());
+    let sequence = Sequence(1);
+    let confirmed = Sequence(0);
+    let to = Target::Broadcast;
+    let options = SendOptions::default();
     let [own, other] =
         producers.map(|producer| Command::SendWithOptions { producer, sequence, confirmed, to: to.clone(), options });
     let commands = [Command::ActAs(modest), register(1, "modest"), Command::ActAs(greedy.clone())];
     let as_modest = commands[0].clone();
     let mut commands = Vec::from_iter(commands.map(|it| (it, &b""[..])));
     commands.extend([(own, &b"\0"[..]), (as_modest, b""), (other, b"\0")]);
-    let (inboxes, full) = (FANOUT_PER_USER_MAX as u32 + 1, (FANOUT_MAX - FANOUT_PER_USER_MAX) as u32);
+    let inboxes = FANOUT_PER_USER_MAX as u32 + 1;
+    let full = (FANOUT_MAX - FANOUT_PER_USER_MAX) as u32;
     let too_many = SendRejection::TooManyInboxes { inboxes: FANOUT_MAX as u32 + 1, limit: FANOUT_MAX as u32 };
     assert_eq!(
         outcomes(fixture.run(&commands)),
@@ -425,8 +447,10 @@ fn clients_of_one_user_do_not_get_the_broadcasts_of_another_rejected() {
 
 #[test]
 fn deleted_idempotency_keys_leave_the_disk() {
-    let (mut fixture, admin) = (Fixture::default(), server(DEFAULT));
-    let (_, producer) = (fixture.register("bob"), fixture.open_as(&admin));
+    let mut fixture = Fixture::default();
+    let admin = server(DEFAULT);
+    fixture.register("bob");
+    let producer = fixture.open_as(&admin);
     for key in 0..8 {
         let options = SendOptions { idempotency_key: Some(key), ..SendOptions::default() };
         fixture.send_as(&admin, producer, Target::Client("bob"), options);
@@ -443,7 +467,8 @@ fn deleted_idempotency_keys_leave_the_disk() {
 #[test]
 fn repeated_declaration_keeps_an_operators_replacement_of_a_schedule() {
     let mut fixture = Fixture::default();
-    let (application, operator) = (fixture.stored_user("web", &["publish topic:>"]), server(DEFAULT));
+    let application = fixture.stored_user("web", &["publish topic:>"]);
+    let operator = server(DEFAULT);
     for (actor, declared_ms, kept_ms) in
         [(&application, 1000, 1000), (&operator, 2000, 2000), (&application, 1000, 2000), (&application, 3000, 3000)]
     {

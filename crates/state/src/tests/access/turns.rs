@@ -124,7 +124,8 @@ fn fanout_of_one_namespace_leaves_a_turn_for_another() {
 #[test]
 fn replays_of_one_entry_share_its_budget() {
     let mut fixture = Fixture::with_budget();
-    let (producer, hub) = (fixture.open_as(&server(ACME)), fixture.open_hub());
+    let producer = fixture.open_as(&server(ACME));
+    let hub = fixture.open_hub();
     let topics = Vec::from_iter((0..1000).map(|number| format!("t{number}.state")));
     fixture.run_in(
         topics
@@ -141,12 +142,15 @@ fn replays_of_one_entry_share_its_budget() {
 fn replay_in_a_full_namespace_is_free_and_pauses_instead_of_skipping() {
     for (allowance, pages) in [(u64::MAX, &[3][..]), (1000, &[2, 1][..]), (1, &[1, 1, 1][..])] {
         let mut fixture = Fixture::with_budget();
-        let (producer, hub) = (fixture.open_as(&server(ACME)), fixture.open_hub());
+        let producer = fixture.open_as(&server(ACME));
+        let hub = fixture.open_hub();
         for (topic, sequence) in ["a.1", "a.2", "a.3"].into_iter().zip(1..) {
             fixture.run_in([(ACME, send_to(Target::Topic(topic), producer, sequence, Some(LastValue::Set)))]);
         }
         let quotas = &mut fixture.state.catalog.quotas;
-        (quotas.storage_bytes, quotas.inbox_bytes, quotas.offline_bytes) = (Some(1), 1, allowance);
+        quotas.storage_bytes = Some(1);
+        quotas.inbox_bytes = 1;
+        quotas.offline_bytes = allowance;
         fixture.run_in([subscribe(hub, "a.>")]);
         for page in pages {
             fixture.restart();
@@ -154,7 +158,9 @@ fn replay_in_a_full_namespace_is_free_and_pauses_instead_of_skipping() {
             let key = catalog.destinations.key_of(ACME, "hub").unwrap();
             let client = catalog.destinations.get(key);
             assert_eq!((client.inbox.backlog(), client.stored_bytes()), (*page, DESTINATION_COST_BYTES));
-            let (registration, epoch, up_to) = (client.id, client.inbox.epoch(), Offset(client.inbox.end()));
+            let registration = client.id;
+            let epoch = client.inbox.epoch();
+            let up_to = Offset(client.inbox.end());
             let ack = Command::Ack { registration, epoch, up_to, ranges: Vec::new(), request_id: None, name: None };
             let steps = catalog.session(key).unwrap().replays.clone().into_iter().map(|(filter, from)| {
                 let change = SessionChange::ContinueReplay { filter, includes_parent: false, from };
@@ -168,7 +174,8 @@ fn replay_in_a_full_namespace_is_free_and_pauses_instead_of_skipping() {
 
 #[test]
 fn deleted_namespaces_take_turns() {
-    let (mut fixture, small) = (Fixture::with_budget(), NamespaceId(2));
+    let mut fixture = Fixture::with_budget();
+    let small = NamespaceId(2);
     fixture.change(DEFAULT, AccessChange::CreateNamespace { namespace: name("small"), quotas: Vec::new() }).unwrap();
     fixture.operate_in(ACME, create_queues(0..40));
     fixture.operate_in(small, create_queues(0..2));
@@ -197,7 +204,8 @@ fn purge_does_not_wait_for_a_large_deletion() {
 
 #[test]
 fn deletion_of_objects_spares_those_that_are_created_meanwhile() {
-    let (mut fixture, mut began) = (Fixture::with_budget(), None);
+    let mut fixture = Fixture::with_budget();
+    let mut began = None;
     fixture.operate_in(ACME, create_queues(0..3));
     for step in 3..6 {
         fixture.state.set_work_limits(WorkLimits::capped_at(1));
@@ -218,8 +226,10 @@ fn burst_of_timers_in_one_namespace_does_not_delay_another() {
         let producer = fixture.open_as(&server(namespace));
         fixture.operate_in(namespace, create_queues(0..1));
         fixture.run_in((1..=jobs).map(|sequence| {
-            let (to, options) = (Target::Queue("q0"), SendOptions { delay_ms, ..SendOptions::default() });
-            let (sequence, confirmed) = (Sequence(sequence), Sequence(sequence - 1));
+            let to = Target::Queue("q0");
+            let options = SendOptions { delay_ms, ..SendOptions::default() };
+            let confirmed = Sequence(sequence - 1);
+            let sequence = Sequence(sequence);
             (namespace, Command::SendWithOptions { producer, sequence, confirmed, to, options })
         }));
     }

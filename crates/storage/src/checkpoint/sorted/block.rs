@@ -29,7 +29,9 @@ pub struct Block {
 impl Block {
     /// Returns `None` if `bytes` is not a block.
     pub fn decode(bytes: Bytes) -> Option<Self> {
-        let (mut entries, mut rest, total) = (Vec::with_capacity(16), &bytes[..], u32::try_from(bytes.len()).ok()?);
+        let mut entries = Vec::with_capacity(16);
+        let mut rest = &bytes[..];
+        let total = u32::try_from(bytes.len()).ok()?;
         while !rest.is_empty() {
             let ((key_bytes, value_tag), after) = frame::take::<(u32, u32)>(rest).ok()?;
             let key = total - after.len() as u32;

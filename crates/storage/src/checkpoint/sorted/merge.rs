@@ -72,10 +72,13 @@ impl Policy<'_> {
 
     /// The position of the first of the newest levels that are due for a merge by their size, and fit.
     fn first_of_similar(self, levels: &[Level]) -> Option<usize> {
-        let (mut largest, mut total, mut first) = (0, 0, None);
+        let mut largest = 0;
+        let mut total = 0;
+        let mut first = None;
         for (position, level) in levels.iter().enumerate().rev() {
             let bytes = level.bytes().max(self.file_bytes.div_ceil(SMALL_DIVISOR));
-            (largest, total) = (largest.max(bytes), total + bytes);
+            largest = largest.max(bytes);
+            total += bytes;
             if total >= largest * self.fanout() && self.fits(&levels[position..]) {
                 first = Some(position);
             }
@@ -129,9 +132,11 @@ pub fn step(
 ) -> Result<(), StorageError> {
     let max_bytes = new.settings().sorted_file_bytes;
     let inputs = output + 1..output + 1 + tree.levels[output].inputs;
-    let (older, levels) = (&tree.levels[..output], &tree.levels[inputs.clone()]);
+    let older = &tree.levels[..output];
+    let levels = &tree.levels[inputs.clone()];
     let mut cursor = Cursor::open(reader, levels, &[], Caching::Bypass, |_| Ok(true))?;
-    let (mut writer, mut read) = (LevelWriter::new(kind), 0);
+    let mut writer = LevelWriter::new(kind);
+    let mut read = 0;
     // A tombstone stands for a value of about this size, which the cursor reads and passes over.
     let entries: u64 = tree.files().map(|file| file.values + file.tombstones).sum();
     let entry_bytes = tree.files().map(|file| file.bytes()).sum::<u64>() / entries.max(1);

@@ -43,7 +43,8 @@ impl Sweep {
             before == tree && room.abs_diff(policy.room) <= room / 4 && *exported == policy.exported.len()
         };
         if found.is_none() && !self.began.as_ref().is_some_and(is_unchanged) {
-            (self.began, found) = (Some((tree.clone(), policy.room, policy.exported.len())), first_from(0));
+            self.began = Some((tree.clone(), policy.room, policy.exported.len()));
+            found = first_from(0);
         }
         let (level, position, file) = found?;
         self.next = file.footer.file + 1;
@@ -83,9 +84,11 @@ impl Pruned {
         policy: Policy<'_>,
     ) -> Result<Option<Self>, StorageError> {
         let file = &tree.levels[level].files[position];
-        let (newer, only) = (Vec::from_iter(hiding(tree, level, file)), Level::of(vec![Arc::clone(file)]));
+        let newer = Vec::from_iter(hiding(tree, level, file));
+        let only = Level::of(vec![Arc::clone(file)]);
         let mut cursor = Cursor::open(reader, slice::from_ref(&only), &[], Caching::Bypass, |_| Ok(true))?;
-        let (mut live, mut dead_bytes) = (BlockBuilder::default(), 0);
+        let mut live = BlockBuilder::default();
+        let mut dead_bytes = 0;
         while let Some((key, value)) = cursor.entry() {
             let is_in = |levels| reader.newest_entry(policy.kind, levels, key).map(|found| found.is_some());
             let is_live = key >= &tree.levels[level].start[..]

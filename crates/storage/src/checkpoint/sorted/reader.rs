@@ -196,7 +196,9 @@ impl BlockReader {
     /// Reads and verifies one record.
     fn read(&self, file: &SortedFile, offset: u32, length: u32) -> Result<Record, StorageError> {
         runtime::probe(Probe::SortedBlockRead);
-        let (id, start, end) = (file.id(), u64::from(offset), u64::from(offset) + u64::from(length));
+        let id = file.id();
+        let start = u64::from(offset);
+        let end = u64::from(offset) + u64::from(length);
         if end > file.bytes() {
             return Err(self.malformed(file));
         }

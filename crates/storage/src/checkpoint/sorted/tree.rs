@@ -128,7 +128,8 @@ impl Tree {
     /// such a file hides are older, so they have expired too. Returns whether a file was dropped.
     pub fn expire(&mut self, time: Time) -> bool {
         self.expired_before = self.expired_before.max(time);
-        let (before, time) = (self.files().count(), self.expired_before);
+        let before = self.files().count();
+        let time = self.expired_before;
         for level in &mut self.levels {
             level.files.retain(|file| file.tombstones > 0 || file.stored.is_none_or(|(_, newest)| newest >= time));
         }

@@ -52,7 +52,8 @@ impl FileWriter {
         self.write_blocks(1)?;
         let mut filter = FilterPages { offset: self.out.len() as u32, ..FilterPages::default() };
         for page in FilterPage::build(&self.hashes, filter_page_bytes) {
-            (filter.length, filter.count) = (self.out.append(&[], page.bytes(), &[])?.length, filter.count + 1);
+            filter.length = self.out.append(&[], page.bytes(), &[])?.length;
+            filter.count += 1;
         }
         if filter.count > 1 {
             runtime::probe(Probe::SortedFilterHasSeveralPages);
@@ -79,7 +80,8 @@ impl LevelWriter {
 
     /// Adds an entry whose value is in two parts, or a tombstone.
     pub fn add(&mut self, new: &mut NewFiles, key: &[u8], value: Option<[&[u8]; 2]>) -> Result<(), StorageError> {
-        let (block_bytes, file_bytes) = (new.settings().block_bytes, new.settings().sorted_file_bytes);
+        let block_bytes = new.settings().block_bytes;
+        let file_bytes = new.settings().sorted_file_bytes;
         let file = match &mut self.open {
             Some(file) => file,
             None => self.open.insert(FileWriter {

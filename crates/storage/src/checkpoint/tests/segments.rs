@@ -55,7 +55,8 @@ fn compact_segments(checkpoint: &Checkpoint) -> Result<u32, StorageError> {
 fn random_flush(rng: &mut SplitMix64) -> Vec<Change> {
     let mut changes = Vec::new();
     for _ in 0..1 + rng.below(4) {
-        let (from, count) = (rng.below(150), rng.below(30));
+        let from = rng.below(150);
+        let count = rng.below(30);
         let ids = (from..from + count).step_by(1 + rng.below(2) as usize);
         match rng.below(8) {
             0..3 => changes.extend(removals(ids)),
@@ -73,11 +74,14 @@ fn random_flush(rng: &mut SplitMix64) -> Vec<Change> {
 #[ignore = "slow; run by tests/slow"]
 fn random_operations_match_a_model() {
     for seed in 0..12 {
-        let (mut rng, mut disk, mut state) = (SplitMix64(seed), FaultDisk::new(), State::new());
+        let mut rng = SplitMix64(seed);
+        let mut disk = FaultDisk::new();
+        let mut state = State::new();
         let mut checkpoint = open(&disk).unwrap();
         let mut readers: Vec<(SnapshotReader, State)> = Vec::new();
         for step in 0..80 {
-            let (kind, context) = (rng.below(16), format!("seed {seed}, step {step}"));
+            let kind = rng.below(16);
+            let context = format!("seed {seed}, step {step}");
             match kind {
                 0 => readers.push((checkpoint.snapshot().unwrap(), state.clone())),
                 1 | 2 => {
@@ -119,7 +123,9 @@ fn random_operations_match_a_model() {
             assert!(checkpoint.get_all(&keys).unwrap() == values, "{context}");
             assert!(checkpoint.get(&keys[0]).unwrap() == values[0], "{context}");
             let ends = [key(from), key(from + 40), content_key(from), content_key(from + 9), vec![9, from as u8]];
-            let (from, to, limit) = (&ends[rng.below(5) as usize], &ends[rng.below(5) as usize], 1 + rng.below(200));
+            let from = &ends[rng.below(5) as usize];
+            let to = &ends[rng.below(5) as usize];
+            let limit = 1 + rng.below(200);
             let limit = limit as usize;
             assert!(scan(&checkpoint, from, to, limit).unwrap() == within(&state, from, to, limit), "{context}");
         }
@@ -131,7 +137,8 @@ fn random_operations_match_a_model() {
 
 /// A checkpoint with full, sparse and unfinished segments.
 fn sample() -> (Files, State) {
-    let (disk, mut state) = (FaultDisk::new(), State::new());
+    let disk = FaultDisk::new();
+    let mut state = State::new();
     let checkpoint = open(&disk).unwrap();
     let first = [vec![put(key(1), vec![1])], messages(0..64, 300)].concat();
     for changes in [first, removals((0..39).filter(|i| i % 13 != 11))] {
@@ -203,7 +210,8 @@ fn crash_at_every_operation_leaves_a_consistent_state() {
     for operation in Operation::ALL {
         let after = operation.outcome(&before);
         for (count, is_kill) in (0..).flat_map(|count| [(count, true), (count, false)]) {
-            let (disk, context) = (FaultDisk::with(&files), format!("{operation:?}, crash after {count}, {is_kill}"));
+            let disk = FaultDisk::with(&files);
+            let context = format!("{operation:?}, crash after {count}, {is_kill}");
             let checkpoint = open(&disk).unwrap();
             disk.faults(|faults| faults.crash_after = Some(count));
             let result = operation.run(&checkpoint, &snapshot);
@@ -237,7 +245,8 @@ fn full_disk_at_every_write_changes_nothing_and_can_be_retried() {
     for operation in Operation::ALL {
         let after = operation.outcome(&before);
         for count in 0.. {
-            let (disk, context) = (FaultDisk::with(&files), format!("{operation:?}, full after {count}"));
+            let disk = FaultDisk::with(&files);
+            let context = format!("{operation:?}, full after {count}");
             let watched = WatchedDisk::new(&disk);
             let checkpoint = Checkpoint::open_with(watched.clone(), SETTINGS).unwrap();
             let was_full = watched.fill_after(count);
@@ -276,7 +285,10 @@ fn failed_write_or_sync_of_a_segment_closes_the_checkpoint() {
     for fault in ["write in part", "sync", "sync directory", "create"] {
         let disk = FaultDisk::with(&files);
         let checkpoint = open(&disk).unwrap();
-        disk.faults(|faults| (faults.fails, faults.fails_once) = (Some(fault), true));
+        disk.faults(|faults| {
+            faults.fails = Some(fault);
+            faults.fails_once = true;
+        });
         for _ in 0..2 {
             assert!(matches!(Operation::Flush.run(&checkpoint, &[]), Err(StorageError::Io(_))), "{fault}");
         }
@@ -353,7 +365,8 @@ fn damage_while_open_fails_every_kind_of_read() {
     ];
     for (damage_name, damage) in damages {
         for (read_name, read) in reads {
-            let (disk, context) = (FaultDisk::with(&files), format!("{damage_name}, {read_name}"));
+            let disk = FaultDisk::with(&files);
+            let context = format!("{damage_name}, {read_name}");
             let checkpoint = open(&disk).unwrap();
             damage(&disk).unwrap();
             let found = read(&checkpoint);
@@ -381,7 +394,8 @@ fn segments_are_removed_after_their_last_reader_without_a_flush() {
     let (files, state) = sample();
     let disk = FaultDisk::with(&files);
     let checkpoint = open(&disk).unwrap();
-    let (before, reader) = (segment_files(&disk), checkpoint.snapshot().unwrap());
+    let before = segment_files(&disk);
+    let reader = checkpoint.snapshot().unwrap();
     let records = reader.records(None).unwrap();
     checkpoint.flush(&removals(0..64), b"").unwrap();
     assert!(reader.chunk(None, 1000).is_ok());
@@ -466,7 +480,8 @@ fn segments_of_a_snapshot_reader_are_compacted_only_after_it() {
     checkpoint.flush(&removals((0..100).filter(|i| i % 3 != 0)), b"").unwrap();
     checkpoint.set_low_on_space(true);
     assert!(checkpoint.compact_segments().unwrap(), "one segment is now partly moved");
-    let (before, reader) = (segment_files(&disk), checkpoint.snapshot().unwrap());
+    let before = segment_files(&disk);
+    let reader = checkpoint.snapshot().unwrap();
     assert_eq!(compact_segments(&checkpoint).unwrap(), 0);
     assert!(segment_files(&disk) == before);
     drop(reader);
@@ -495,7 +510,8 @@ fn free_space_check_counts_contents_once() {
     let disk = FaultDisk::new();
     let checkpoint = Checkpoint::open(Arc::new(disk.clone())).unwrap();
     let changes: Vec<Change> = (0..4).map(|i| put(content_key(i), vec![1; 1 << 20])).collect();
-    let (before, needed) = (used(&disk.files()), Checkpoint::space_needed(&changes));
+    let before = used(&disk.files());
+    let needed = Checkpoint::space_needed(&changes);
     assert!(needed < (5 << 20) + 1000);
     disk.faults(|faults| faults.capacity = Some(before + needed - 1));
     assert!(checkpoint.flush(&changes, b"").unwrap_err().is_full());
@@ -550,7 +566,8 @@ fn reads_do_not_wait_for_writes() {
     for operation in Operation::ALL {
         let watched = WatchedDisk::new(&FaultDisk::with(&files));
         let checkpoint = Checkpoint::open_with(watched.clone(), CheckpointSettings { cache_bytes: 0, ..SETTINGS });
-        let (checkpoint, states) = (checkpoint.unwrap(), [before.clone(), operation.outcome(&before)]);
+        let checkpoint = checkpoint.unwrap();
+        let states = [before.clone(), operation.outcome(&before)];
         let reader = checkpoint.clone();
         watched.watch(move |kind, _, _| {
             if matches!(kind, "write" | "sync" | "rename" | "remove" | "create") {
@@ -605,7 +622,8 @@ fn scan_continues_across_compaction_and_a_reopen() {
 #[test]
 fn superseded_snapshot_leaves_no_segments() {
     let (files, before) = sample();
-    let (snapshot, disk) = (later_snapshot(&files), FaultDisk::with(&files));
+    let snapshot = later_snapshot(&files);
+    let disk = FaultDisk::with(&files);
     let checkpoint = open(&disk).unwrap();
     let mut unfinished = checkpoint.snapshot_writer().unwrap();
     unfinished.chunk(&snapshot[0].bytes).unwrap();
@@ -628,7 +646,8 @@ fn superseded_snapshot_leaves_no_segments() {
 #[test]
 fn released_checkpoint_changes_no_files() {
     let (files, _) = sample();
-    let (snapshot, disk) = (later_snapshot(&files), FaultDisk::with(&files));
+    let snapshot = later_snapshot(&files);
+    let disk = FaultDisk::with(&files);
     let checkpoint = open(&disk).unwrap();
     checkpoint.release();
     let before = disk.files();

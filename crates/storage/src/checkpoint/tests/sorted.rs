@@ -51,8 +51,11 @@ fn flush(checkpoint: &Checkpoint, state: &mut State, changes: &[Change]) {
 fn random_flush(rng: &mut SplitMix64, time: u64) -> Vec<Change> {
     let mut changes = BTreeMap::new();
     for _ in 0..1 + rng.below(5) {
-        let (kind, log, from) = (KINDS[rng.below(3) as usize], rng.below(4), rng.below(60));
-        let (is_removal, bytes) = (rng.below(3) == 0, [0, 10, 30, 300][rng.below(4) as usize]);
+        let kind = KINDS[rng.below(3) as usize];
+        let log = rng.below(4);
+        let from = rng.below(60);
+        let is_removal = rng.below(3) == 0;
+        let bytes = [0, 10, 30, 300][rng.below(4) as usize];
         for offset in (from..from + rng.below(40)).step_by(1 + rng.below(3) as usize) {
             let key = row_key(kind, log, offset);
             changes.insert(key.clone(), if is_removal { Change::Remove { key } } else { row(key, time, bytes) });
@@ -73,10 +76,13 @@ fn random_flush(rng: &mut SplitMix64, time: u64) -> Vec<Change> {
 #[ignore = "slow; run by tests/slow"]
 fn random_operations_match_a_model() {
     for seed in 0..16 {
-        let (mut rng, mut disk, mut state) = (SplitMix64(seed), FaultDisk::new(), State::new());
+        let mut rng = SplitMix64(seed);
+        let mut disk = FaultDisk::new();
+        let mut state = State::new();
         let settings = CheckpointSettings { cache_bytes: [0, 3000, 1 << 20][seed as usize % 3], ..SETTINGS };
         let open = |disk: &FaultDisk| Checkpoint::open_with(Arc::new(disk.clone()), settings).unwrap();
-        let (mut checkpoint, mut reader) = (open(&disk), None::<(SnapshotReader, State)>);
+        let mut checkpoint = open(&disk);
+        let mut reader = None::<(SnapshotReader, State)>;
         for step in 0..150 {
             let kind = rng.below(20);
             let context = format!("seed {seed}, step {step}, kind {kind}");
@@ -103,10 +109,12 @@ fn random_operations_match_a_model() {
                 check(&checkpoint, &disk, &state, &context);
             }
             // Several scans of one log, so that some continue an earlier one.
-            let (kind, log) = (KINDS[rng.below(3) as usize], rng.below(4));
+            let kind = KINDS[rng.below(3) as usize];
+            let log = rng.below(4);
             let mut offset = rng.below(50);
             for _ in 0..6 {
-                let (from, limit) = (row_key(kind, log, offset), 1 + rng.below(8) as usize);
+                let from = row_key(kind, log, offset);
+                let limit = 1 + rng.below(8) as usize;
                 let to = row_key(kind, log + rng.below(8) / 7, offset + rng.below(30));
                 assert!(
                     scan(&checkpoint, &from, &to, limit).unwrap() == within(&state, &from, &to, limit),
@@ -141,7 +149,8 @@ fn cache_does_not_grow_with_the_files_that_merges_remove() {
 
 /// A checkpoint with several levels in each tree, and with a merge of several steps due in each.
 fn sample() -> (Files, State) {
-    let (disk, mut state) = (FaultDisk::new(), State::new());
+    let disk = FaultDisk::new();
+    let mut state = State::new();
     let checkpoint = open(&disk).unwrap();
     for time in 0..3 {
         let changes = KINDS.map(|kind| rows(kind, time % 2, (time..90).step_by(3), time)).concat();
@@ -176,7 +185,8 @@ fn promised(checkpoint: &Checkpoint, before: &State) -> State {
 fn crash_at_every_operation_of_a_flush_or_merge_leaves_a_consistent_state() {
     let (files, before) = sample();
     for count in 0.. {
-        let (disk, context) = (FaultDisk::with(&files), format!("crash after {count}"));
+        let disk = FaultDisk::with(&files);
+        let context = format!("crash after {count}");
         let checkpoint = open(&disk).unwrap();
         disk.faults(|faults| faults.crash_after = Some(count));
         let (is_flushed, result) = flush_and_merge(&checkpoint);
@@ -202,7 +212,8 @@ fn crash_at_every_operation_of_a_flush_or_merge_leaves_a_consistent_state() {
 fn full_disk_at_every_write_of_a_flush_or_merge_loses_nothing() {
     let (files, before) = sample();
     for count in 0.. {
-        let (disk, context) = (FaultDisk::with(&files), format!("full after {count}"));
+        let disk = FaultDisk::with(&files);
+        let context = format!("full after {count}");
         let watched = WatchedDisk::new(&disk);
         let checkpoint = Checkpoint::open_with(watched.clone(), SETTINGS).unwrap();
         let was_full = watched.fill_after(count);
@@ -222,7 +233,8 @@ fn full_disk_at_every_write_of_a_flush_or_merge_loses_nothing() {
 /// Above all, a damaged filter or index must not make a key look absent, or bring back the value under a tombstone.
 #[test]
 fn changed_byte_is_reported_and_never_changes_an_answer() {
-    let (disk, mut state) = (FaultDisk::new(), State::new());
+    let disk = FaultDisk::new();
+    let mut state = State::new();
     let settings = CheckpointSettings { cache_bytes: 0, ..SETTINGS };
     let checkpoint = Checkpoint::open_with(Arc::new(disk.clone()), settings).unwrap();
     for kind in [BACKLOG_KIND, EXPIRING_KIND] {
@@ -272,7 +284,8 @@ fn missing_short_or_swapped_file_is_damage_at_open() {
     let (files, _) = sample();
     let paths: Vec<&String> = files.keys().filter(|path| is_sorted_file(path)).collect();
     for (path, other) in paths.iter().zip(paths.iter().cycle().skip(1)) {
-        let (short, swapped) = (files[*path][..files[*path].len() - 1].to_vec(), files[*other].clone());
+        let short = files[*path][..files[*path].len() - 1].to_vec();
+        let swapped = files[*other].clone();
         for replacement in [None, Some(short), Some(swapped)] {
             let mut files = files.clone();
             files.remove(*path);
@@ -306,7 +319,8 @@ fn filters_spare_the_reads_for_absent_keys_and_other_logs() {
     let log = watched.log(is_sorted_file);
     for id in (3..30_000).step_by(40) {
         assert_eq!(checkpoint.get(&row_key(EXPIRING_KIND, 0, id)).unwrap(), None);
-        let (from, to) = (row_key(BACKLOG_KIND, id, 0), row_key(BACKLOG_KIND, id, u64::MAX));
+        let from = row_key(BACKLOG_KIND, id, 0);
+        let to = row_key(BACKLOG_KIND, id, u64::MAX);
         assert!(scan(&checkpoint, &from, &to, 1).unwrap().is_empty());
     }
     // The files have 480 data blocks, and without filters each would be read.
@@ -323,14 +337,16 @@ fn levels_grow_with_the_logarithm_of_the_flushes() {
         compact_fully(&checkpoint).unwrap();
         assert!(checkpoint.usage().unwrap().levels <= 14, "round {round}");
     }
-    let (written, stored) = (sizes(&log, "write").iter().sum::<u64>(), checkpoint.usage().unwrap().sorted_bytes);
+    let written = sizes(&log, "write").iter().sum::<u64>();
+    let stored = checkpoint.usage().unwrap().sorted_bytes;
     assert!(written <= 6 * stored, "{written} bytes were written to store {stored}");
 }
 
 #[test]
 fn expiry_drops_whole_files_without_reading_them() {
     let watched = WatchedDisk::new(&FaultDisk::new());
-    let (checkpoint, mut state) = (Checkpoint::open_with(watched.clone(), SETTINGS).unwrap(), State::new());
+    let checkpoint = Checkpoint::open_with(watched.clone(), SETTINGS).unwrap();
+    let mut state = State::new();
     for time in 1..4 {
         flush(&checkpoint, &mut state, &rows(EXPIRING_KIND, 0, time..time + 10, time));
     }
@@ -343,7 +359,8 @@ fn expiry_drops_whole_files_without_reading_them() {
 
 #[test]
 fn scans_that_pass_many_tombstones_cause_a_merge() {
-    let (checkpoint, mut state) = (open(&FaultDisk::new()).unwrap(), State::new());
+    let checkpoint = open(&FaultDisk::new()).unwrap();
+    let mut state = State::new();
     flush(&checkpoint, &mut state, &rows(OTHER_KIND, 0, 0..1000, 0));
     flush(&checkpoint, &mut state, &removals(OTHER_KIND, 0, 0..200));
     let [from, to] = [0, 1000].map(|offset| row_key(OTHER_KIND, 0, offset));
@@ -360,7 +377,8 @@ fn scans_that_pass_many_tombstones_cause_a_merge() {
 /// A checkpoint on a disk with `free` bytes left. Each of its 16 levels has one file of about 220 KB, in which each of 8
 /// logs has rows. Log 7 has nearly all rows, and they are empty.
 fn nearly_full(free: u64) -> (FaultDisk, Checkpoint, State) {
-    let (disk, mut state) = (FaultDisk::new(), State::new());
+    let disk = FaultDisk::new();
+    let mut state = State::new();
     let settings =
         CheckpointSettings { block_bytes: 4096, filter_page_bytes: 32 << 10, sorted_file_bytes: 256 << 10, ..SETTINGS };
     let checkpoint = Checkpoint::open_with(Arc::new(disk.clone()), settings).unwrap();

@@ -99,7 +99,8 @@ impl History {
                 return Err(format!("committed {value} was never set"));
             }
         }
-        (self.before, self.ops) = (found, Vec::new());
+        self.before = found;
+        self.ops = Vec::new();
         *self.acked.lock() = 0;
         Ok(())
     }

@@ -52,7 +52,8 @@ fn written(bytes: &[u8]) -> usize {
 fn bit_flips_are_detected_or_harmless() {
     let (files, entries) = sample();
     assert!(files.len() >= 4, "{:?}", files.keys());
-    let (mut damaged, mut harmless) = (0, 0);
+    let mut damaged = 0;
+    let mut harmless = 0;
     for (name, bytes) in &files {
         for at in 0..bytes.len() {
             let mut files = files.clone();
@@ -77,7 +78,9 @@ fn bit_flips_are_detected_or_harmless() {
 #[test]
 fn salvage_recovers_entries_around_damage() {
     let (files, entries) = sample();
-    let (mut lost, mut first, mut last) = (0, 0, 0);
+    let mut lost = 0;
+    let mut first = 0;
+    let mut last = 0;
     for name in segments(&files) {
         for at in (SECTOR..written(&files[&name])).step_by(97) {
             let mut files = files.clone();
@@ -195,7 +198,8 @@ fn any_file_lost_after_a_crash_is_detected() {
         TestRuntime::install(seed);
         let disk = FaultDisk::new();
         disk.faults(|faults| faults.crash_after = Some(crash_after));
-        let (mut voted, mut durable) = (false, 0);
+        let mut voted = false;
+        let mut durable = 0;
         run(async {
             let Ok(log) = open(&disk, SEGMENT).await else { return };
             voted = log.put(MetaKey::Vote, Bytes::from_static(b"for b")).await.is_ok();
@@ -236,10 +240,14 @@ fn stale_marker_is_damage_and_newer_format_is_reported() {
 }
 
 async fn scrub(log: &Wal) -> io::Result<(u64, u32)> {
-    let (mut position, mut bytes, mut steps) = (Some(ScrubCursor::default()), 0, 0);
+    let mut position = Some(ScrubCursor::default());
+    let mut bytes = 0;
+    let mut steps = 0;
     while let Some(from) = position {
         let (next, read) = log.scrub(from, 1500).await?;
-        (position, bytes, steps) = (next, bytes + read, steps + 1);
+        position = next;
+        bytes += read;
+        steps += 1;
     }
     Ok((bytes, steps))
 }

@@ -47,7 +47,10 @@ fn failed_batch_is_rolled_back() {
             // Let the allocator finish so that it does not consume the injected fault.
             runtime::sleep(std::time::Duration::from_millis(10)).await;
             // Fail only once, so that the rollback succeeds.
-            disk.faults(|faults| (faults.fails, faults.fails_once) = (Some(kind), true));
+            disk.faults(|faults| {
+                faults.fails = Some(kind);
+                faults.fails_once = true;
+            });
             assert!(append(&log, vec![entry(2, 3000)]).await.is_err());
         });
         run(async {
@@ -66,7 +69,8 @@ fn full_disk_is_reported_early_and_recovers() {
     disk.faults(|faults| faults.capacity = Some(4 * SEGMENT));
     let (good, full) = run(async {
         let log = open(&disk, SEGMENT).await.unwrap();
-        let (mut index, mut full_at) = (1, None);
+        let mut index = 1;
+        let mut full_at = None;
         let error = loop {
             if log.disk_full() && full_at.is_none() {
                 full_at = Some(index);
@@ -112,7 +116,8 @@ fn disk_is_full_below_the_reserve_and_half_of_it_stays_free() {
     run(async {
         let settings = WalSettings { reserve_bytes: RESERVE, ..settings(SEGMENT) };
         let log = Wal::open(Arc::new(disk.clone()), settings).await.unwrap();
-        let (mut index, mut appended_while_full) = (1, 0);
+        let mut index = 1;
+        let mut appended_while_full = 0;
         while append(&log, vec![entry(index, 1500)]).await.is_ok() {
             index += 1;
             // Let the allocator check free space.

@@ -22,7 +22,8 @@ fn inbox<'b>(audit: &'b Audit<'_>, link: &LoggedLink, state: usize) -> Option<&'
 }
 
 fn follow(audit: &Audit<'_>, record: &Record<'_>, link: &LoggedLink) -> Checked {
-    let (mut last, mut since) = (Offset(0), link.state);
+    let mut last = Offset(0);
+    let mut since = link.state;
     for (at, id, seen) in record.deliveries() {
         let arrival = Arrival { audit, record, at, seen };
         let DeliveryId::Offset { log, offset, .. } = id else { continue };
@@ -44,7 +45,8 @@ fn follow(audit: &Audit<'_>, record: &Record<'_>, link: &LoggedLink) -> Checked 
             holder.delivery(offset).expect("the message is pending"),
             state,
         )?;
-        (last, since) = (offset, state);
+        last = offset;
+        since = state;
     }
     Ok(())
 }

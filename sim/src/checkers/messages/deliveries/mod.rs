@@ -142,10 +142,12 @@ impl<'b, 'a> Owed<'b, 'a> {
         during: Range<Duration>,
         is_owed: impl Fn(usize) -> bool,
     ) -> Vec<Self> {
-        let (mut owed, mut since) = (Vec::new(), during.start);
+        let mut owed = Vec::new();
+        let mut since = during.start;
         while since + audit.round_trip < during.end {
             // Searching backwards from the end of a round trip skips most states.
-            let (first, due) = (audit.state_at(since), audit.state_at(since + audit.round_trip));
+            let first = audit.state_at(since);
+            let due = audit.state_at(since + audit.round_trip);
             let free = (first..=due).rev().chain(due + 1..=audit.state_at(during.end)).find(|state| !is_owed(*state));
             if free.is_none_or(|free| free > due) {
                 owed.push(Self { record, what, during: since..free.map_or(during.end, |free| audit.time_of(free)) });

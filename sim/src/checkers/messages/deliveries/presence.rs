@@ -36,7 +36,8 @@ fn visibility(audit: &Audit<'_>, record: &Record<'_>, client: &ClientInfo, until
 
 pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
     let all = changes(audit, record, record.start.everywhere, audit.end.known);
-    let (mut rest, mut statuses) = (all.iter(), BTreeMap::new());
+    let mut rest = all.iter();
+    let mut statuses = BTreeMap::new();
     for (at, received) in record.received() {
         let Received::Presence(seen) = received else { continue };
         let row = Known::<ClientInfo>::partly(seen.pattern()["client"].clone());

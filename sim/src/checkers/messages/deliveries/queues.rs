@@ -18,7 +18,8 @@ use crate::history::{Action, Delivery, DeliveryId, Reply, Settle, Source};
 use crate::plan::Protocol;
 
 pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
-    let (mut latest, mut all) = (BTreeMap::new(), BTreeSet::new());
+    let mut latest = BTreeMap::new();
+    let mut all = BTreeSet::new();
     for (at, id, seen) in record.deliveries() {
         let arrival = Arrival { audit, record, at, seen };
         let DeliveryId::Lease(id, tag) = id else { continue };
@@ -117,7 +118,9 @@ fn check_start(arrival: Arrival<'_, '_>, id: Id, tag: Tag, grant: &Grant<'_>) ->
 /// The application gets no lease that has long expired, and an automatic extension is at least attempted.
 fn check_expiry(arrival: Arrival<'_, '_>, id: Id, tag: Tag, grant: &Grant<'_>) -> Checked {
     let Arrival { audit, record, at, .. } = arrival;
-    let (mut renewed, mut resumed, mut expired) = (grant.state, None, None);
+    let mut renewed = grant.state;
+    let mut resumed = None;
+    let mut expired = None;
     for (state, event) in audit.log.events_of(grant.queue) {
         match *event {
             Event::Attached { link, .. } if link.consumer == id => resumed = Some(state),
@@ -129,7 +132,8 @@ fn check_expiry(arrival: Arrival<'_, '_>, id: Id, tag: Tag, grant: &Grant<'_>) -
         }
     }
     let Some(expired) = expired else { return Ok(()) };
-    let (from, until) = (audit.time_of(renewed), audit.time_of(expired));
+    let from = audit.time_of(renewed);
+    let until = audit.time_of(expired);
     let is_interrupted =
         may_be_interrupted(audit, record, audit.moment(from), audit.moment(until.max(at.at) + audit.round_trip));
     let is_timely = is_interrupted || at.at <= until + audit.round_trip;

@@ -83,7 +83,8 @@ pub(in crate::checkers) fn skippable_end(audit: &Audit<'_>, log: Id, after: Offs
 }
 
 fn starts(audit: &Audit<'_>, record: &Record<'_>) -> BTreeSet<Position> {
-    let (since, opened) = (record.start.applied, record.opened().known);
+    let since = record.start.applied;
+    let opened = record.opened().known;
     let Some(Source::Topic { topic, cursor: None, start }) = record.source() else {
         return record.links.iter().filter(|link| link.state <= opened).map(Position::of).collect();
     };
@@ -98,7 +99,8 @@ fn starts(audit: &Audit<'_>, record: &Record<'_>) -> BTreeSet<Position> {
 pub(super) fn follow(audit: &Audit<'_>, record: &Record<'_>) -> Result<Vec<BTreeSet<Position>>, Violation> {
     let mut positions = vec![starts(audit, record)];
     for (index, (at, received)) in record.received().enumerate() {
-        let (current, mut violation) = (positions[index].iter(), None);
+        let current = positions[index].iter();
+        let mut violation = None;
         let next: BTreeSet<_> = match received {
             Received::Message(DeliveryId::Offset { offset, .. }, seen) => {
                 let results = current.map(|it| it.after_message(Arrival { audit, record, at, seen }, *offset));

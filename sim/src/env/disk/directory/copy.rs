@@ -33,7 +33,8 @@ impl TreeCopier {
             let original = original.lock();
             (original.current.clone(), original.durable.clone(), original.pending.clone())
         };
-        let (now, durable) = (self.names(now), self.names(durable));
+        let now = self.names(now);
+        let durable = self.names(durable);
         let pending = pending.into_iter().map(|change| self.change(change)).collect();
         *copy.lock() = Directory { current: now, durable, pending };
         copy

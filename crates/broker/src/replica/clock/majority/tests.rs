@@ -67,7 +67,8 @@ impl Cluster {
             let reports: Vec<_> = self.reports.clone().into_iter().collect();
             self.clock.update(&own, &reports, self.servers.len(), MAX_AGE_MS);
         }
-        let (stamp, truth) = (self.clock.stamp().expect("a majority is up"), LAST.plus_ms(HOUR as u64 + self.now_ms));
+        let stamp = self.clock.stamp().expect("a majority is up");
+        let truth = LAST.plus_ms(HOUR as u64 + self.now_ms);
         (stamp.elapsed.0 as i64 - truth.elapsed.0 as i64, stamp.utc.0 as i64 - truth.utc.0 as i64)
     }
 }
@@ -99,7 +100,8 @@ fn correct_clocks_are_exact_at_any_latency_and_count_the_outage() {
 #[test]
 fn there_is_no_time_until_a_majority_reports() {
     let cluster = Cluster::new(LAST, &[CORRECT; 3]);
-    let (mut clock, own) = (MajorityClock::new(LAST), cluster.read(0));
+    let mut clock = MajorityClock::new(LAST);
+    let own = cluster.read(0);
     clock.update(&own, &[(0, Report::own(own))], 3, MAX_AGE_MS);
     assert_eq!(clock.stamp(), None);
 }
@@ -138,7 +140,8 @@ fn drift_on_a_minority_does_not_speed_up_time() {
         let (before, _) = cluster.run(60_000);
         assert!(before <= 5, "{before}");
         // Time that was lost to a slow clock stays lost.
-        (cluster.servers[wrong].drift_percent, cluster.servers[2].is_down) = (0, false);
+        cluster.servers[wrong].drift_percent = 0;
+        cluster.servers[2].is_down = false;
         let (after, utc) = cluster.run(5000);
         assert!(after <= before + 5 && utc.abs() <= 5, "{before}, then {after} and {utc}");
     }

@@ -48,7 +48,8 @@ pub(super) async fn create(
     Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<CreateNamespaceRequest>,
 ) -> Result<Reply, Problem> {
-    let (session, namespace) = (caller.connect()?, name_of(NameKind::Server, "name", &body.name)?);
+    let session = caller.connect()?;
+    let namespace = name_of(NameKind::Server, "name", &body.name)?;
     change(&session, AccessChange::CreateNamespace { namespace: namespace.clone(), quotas: body.quotas.changes() })
         .await?;
     Ok(Reply::json(StatusCode::CREATED, &describe(&session, namespace).await.map_err(Problem::after_partial_success)?))

@@ -47,7 +47,9 @@ pub(super) async fn create(
     Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<CreateRoleRequest>,
 ) -> Result<Reply, Problem> {
-    let (session, role, permissions) = (caller.connect()?, name("name", &body.name)?, permissions(&body.permissions)?);
+    let session = caller.connect()?;
+    let role = name("name", &body.name)?;
+    let permissions = permissions(&body.permissions)?;
     change(&session, AccessChange::CreateRole { role: role.clone(), permissions }).await?;
     Ok(Reply::json(StatusCode::CREATED, &describe(&session, role).await.map_err(Problem::after_partial_success)?))
 }

@@ -67,7 +67,8 @@ pub(super) async fn create(
     Extension(caller): Extension<Caller>,
     OptionalJson(body, _permit): OptionalJson<CreateTokenRequest>,
 ) -> Result<Reply, Problem> {
-    let (description, expires_at) = (body.description()?, body.expires_at()?);
+    let description = body.description()?;
+    let expires_at = body.expires_at()?;
     let user = body.user.as_deref().map(|user| name("user", user)).transpose()?.or_else(|| user_of(&caller));
     let user = user.ok_or_else(|| Problem::conflict("authentication_off", "authentication is off, so give `user`"))?;
     if let Some(at) = expires_at.filter(|at| at.0 <= runtime::unix_millis()) {
@@ -75,7 +76,8 @@ pub(super) async fn create(
     }
     let token = Secret::token(runtime::rng().random());
     let id = caller.connect()?.create_token(new_request_id(), &user, &token, description, expires_at).await?;
-    let (token, expires_at) = (token.expose().to_owned(), expires_at.map(|at| at.to_string()));
+    let token = token.expose().to_owned();
+    let expires_at = expires_at.map(|at| at.to_string());
     Ok(Reply::json(
         StatusCode::CREATED,
         &CreatedToken { token, id: id.to_string(), user: user.to_string(), expires_at },

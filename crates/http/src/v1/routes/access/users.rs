@@ -49,7 +49,8 @@ pub(super) async fn create(
     Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<CreateUserRequest>,
 ) -> Result<Reply, Problem> {
-    let (session, user) = (caller.connect()?, name("name", &body.name)?);
+    let session = caller.connect()?;
+    let user = name("name", &body.name)?;
     let roles = role_names(&body.roles)?;
     let creation = match body.password_hash {
         Some(hash) => AccessChange::ImportUser { user: user.clone(), roles, hash },
