@@ -2,7 +2,8 @@
 //!
 //! `clippy.toml` bans individual functions. These tests also catch whole modules, a `select!` without `biased;`, and
 //! production code that depends on the simulator. They also check that the reference documentation names existing tests
-//! and states the real limits, and that the modules of `state` and `broker` depend only downwards.
+//! and states the real limits, that the modules of `state` and `broker` depend only downwards, and that no statement
+//! assigns a tuple of values.
 #![expect(clippy::disallowed_methods, reason = "these tests read the repository's files")]
 
 use std::collections::BTreeSet;
@@ -130,6 +131,49 @@ fn simulator_references(source: &Source) -> Vec<String> {
     };
     let found = source.code().filter(|(_, line)| mentions_simulator(line));
     found.map(|(number, line)| format!("{}:{number}: {}", source.path, line.trim())).collect()
+}
+
+/// If `text` begins with a tuple of several elements, returns what follows it.
+fn after_tuple(text: &str) -> Option<&str> {
+    let inside = text.strip_prefix('(')?;
+    let mut depth = 0;
+    let mut has_comma = false;
+    for (at, c) in inside.char_indices() {
+        match c {
+            ')' if depth == 0 => return has_comma.then(|| inside[at + 1..].trim_start()),
+            '(' | '[' | '{' => depth += 1,
+            ')' | ']' | '}' => depth -= 1,
+            ',' if depth == 0 => has_comma = true,
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Lists each statement or match arm that builds a tuple only to assign its elements.
+fn tuple_assignments(source: &Source) -> Vec<String> {
+    let assigns_tuple = |statement: &str| {
+        let value = after_tuple(statement).and_then(|rest| rest.strip_prefix('='));
+        value.and_then(|value| after_tuple(value.trim_start())).is_some_and(|rest| rest.starts_with([';', ',', '}']))
+    };
+    let mut problems = Vec::new();
+    let mut rest = source.text.as_str();
+    for (at, line) in source.text.split_inclusive('\n').enumerate() {
+        let statement = rest.trim_start_matches(' ').trim_start_matches("let ");
+        let arm = line.find("=> ").map(|arrow| &rest[arrow + "=> ".len()..]);
+        if assigns_tuple(statement) || arm.is_some_and(assigns_tuple) {
+            problems.push(format!("{}:{}: {}", source.path, at + 1, line.trim()));
+        }
+        rest = &rest[line.len()..];
+    }
+    problems
+}
+
+#[test]
+fn each_value_has_its_own_statement() {
+    let sources = ["crates", "src", "sim", "fuzz/src", "tests/processes"].into_iter().flat_map(sources);
+    let problems: Vec<_> = sources.flat_map(|source| tuple_assignments(&source)).collect();
+    report("assign each value in a statement of its own, or use `std::mem::swap`", &problems);
 }
 
 #[test]
@@ -460,6 +504,12 @@ fn checks_detect_violations() {
     }
     for bad in ["#[cfg(sim)]", "#[cfg(feature = \"simulation\")]", "if cfg!(sim) {", "use turmoil::net;"] {
         assert_eq!(simulator_references(&source(bad)).len(), 1, "{bad}");
+    }
+    for bad in ["let (a, b) = (f(x, y), z);", "    (self.a, self.b) =\n (x, y);", "None => (a, b) = (x, y),"] {
+        assert_eq!(tuple_assignments(&source(bad)).len(), 1, "{bad}");
+    }
+    for allowed in ["let (a, b) = f(x, y);", "let (Some(a), b) = (x, y) else {", "(a, b) => (x, y),"] {
+        assert!(tuple_assignments(&source(allowed)).is_empty(), "{allowed}");
     }
     let pair = |file: &str, test: &str| (file.to_owned(), test.to_owned());
     assert_eq!(
