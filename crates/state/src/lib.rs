@@ -24,7 +24,7 @@
 //! | `logs` | `Logs` appends, leases, retries and removes messages, within the budget of one entry |
 //! | `catalog` | `Catalog` owns the objects in memory |
 //! | `index` | `Index` owns the message state |
-//! | `entry` | actors, validation, effects and their hash, errors, the limits on work, and the rules of the previous release |
+//! | `entry` | actors, validation, effects and their hash, errors, the limits on work, and the rules of earlier releases |
 
 mod apply;
 mod catalog;

@@ -1,4 +1,4 @@
-//! The one place in which the model asks for the rules of the previous release, 0.2.
+//! The one place in which the model asks for the rules of an earlier release.
 
 use restante_proto::FeatureLevel;
 

@@ -17,8 +17,8 @@ use crate::types::{ErrorCode, Name};
 /// default, the name in the clients' options, and the CLI's flag with its help. The description appears in the OpenAPI document,
 /// so it has no links.
 ///
-/// The order is the encoding. Append a new row, end it with `added "crate::release::v0_3"`, give it the default of its type, and list its variant
-/// in [`Release::of_variant`](crate::Release::of_variant).
+/// The order is the encoding. Append a new row, end it with `added` and the field attribute of the unpublished release, give it the
+/// default of its type, and list its variant in [`Release::of_variant`](crate::Release::of_variant).
 #[macro_export]
 macro_rules! with_queue_settings {
     ($consumer:path $(, $argument:tt)?) => {

@@ -4,7 +4,9 @@
 //! 0.2 therefore names its [`Release`], and with that its feature level and protocol versions:
 //!
 //! * A new **variant** is appended to its enum, and listed in [`Release::of_variant`].
-//! * A new **field** has the attribute `#[serde(default, with = "v0_3")]`. See [`v0_3`].
+//! * A new **field** has the attribute of its release, such as `#[serde(default, with = "v0_3")]`. See [`v0_3`].
+//!
+//! Nothing can be added to a published release. "Starting a release's formats" in `CONTRIBUTING.md` says how to add the next.
 //!
 //! The schema tests fail for any other change to a released type. From these two declarations, [`Release::of`] finds the
 //! release that a value needs, however deep the new part lies. The client, the gate, the leader and `apply` all ask it.

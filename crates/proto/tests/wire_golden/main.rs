@@ -31,7 +31,8 @@ use std::fmt::Debug;
 use bytes::BytesMut;
 use golden::Golden;
 use restante_proto::wire::frame;
-use restante_proto::{Id, Name, ServerAddress, VersionRange};
+use restante_proto::{Id, Name, Release, ServerAddress, VersionRange};
+use schema::Schema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -94,11 +95,15 @@ impl Golden {
 
 #[test]
 fn every_change_to_a_released_type_names_its_release() {
+    schema::check_frozen_releases(add_roots);
+}
+
+fn add_roots(schema: &mut Schema, release: Release) {
     use restante_proto::monitoring::{cluster, health, history};
     use restante_proto::request::command;
     use restante_proto::storage::{backup, batch};
     use restante_proto::wire::{client, peer};
-    schema::Schema::default()
+    schema
         .root::<command::Command<'_>>("command")
         .fixed_root::<batch::EntryHeader>("entry header")
         .fixed_root::<batch::BatchHeader>("batch header")
@@ -116,8 +121,10 @@ fn every_change_to_a_released_type_names_its_release() {
         .root::<health::StatusFrame>("status")
         .root::<history::HistoryRequest>("history request")
         .root::<history::HistoryReply>("history reply")
-        .fixed_root::<backup::Header>("backup header")
-        .check("schema-0.2.0.txt");
+        .fixed_root::<backup::Header>("backup header");
+    if release >= Release::V0_3 {
+        schema.root::<peer::RelayRun>("relay run").root::<Vec<peer::RelayRecipient>>("relay recipients");
+    }
 }
 
 #[test]
@@ -134,14 +141,30 @@ fn schema_notices_what_does_not_name_its_release() {
         Added,
     }
     let released = "root: Outer\nOuter 00 Kept: optional Inner\nOuter 01 Grown: u8\nInner 00 Changed: u8";
-    let problems = schema::Schema::default().root::<Outer>("root").differences(released);
-    let fixed = schema::Schema::default().fixed_root::<Outer>("root").differences(released);
+    let problems = Schema::of(Release::V0_2).root::<Outer>("root").differences(released);
+    let fixed = Schema::of(Release::V0_2).fixed_root::<Outer>("root").differences(released);
     assert!(fixed.iter().any(|it| it.starts_with("`Outer 01 Grown` was u8 and is u8 u64")), "{fixed:?}");
     let starts = ["`Inner 00 Changed` was u8 and is u8 u64", "`Inner 01 Added` is new"];
     assert!(
         problems.len() == 2 && problems.iter().zip(starts).all(|(it, start)| it.starts_with(start)),
         "{problems:?}"
     );
+}
+
+#[test]
+fn schema_notices_an_addition_that_names_a_frozen_release() {
+    #![expect(dead_code, reason = "only the shapes matter")]
+    #[derive(serde::Deserialize)]
+    enum Nack {
+        Grown(u8, #[serde(default, with = "restante_proto::release::v0_3")] u64),
+        /// `Release::of_variant` lists this name under 0.3.
+        Decline,
+    }
+    let problems = |release| Schema::of(release).root::<Nack>("root").differences("root: Nack\nNack 00 Grown: u8");
+    assert!(problems(Release::V0_2).is_empty());
+    let [field, variant] = problems(Release::V0_3).try_into().expect("two problems");
+    assert!(field.starts_with("`Nack 00 Grown` was u8 and is u8 u64"), "{field}");
+    assert!(variant.starts_with("`Nack 01 Decline` is new"), "{variant}");
 }
 
 /// A request id whose bytes are all different.

@@ -1,7 +1,8 @@
-//! Derives the schema of types from their `Deserialize` implementations, and compares it with that of release 0.2.0.
+//! Derives the schema of types from their `Deserialize` implementations, and compares it with that of each release.
 //!
 //! A schema has a line for each root type and for each variant of every enum that a root can contain. Structs appear as the
-//! shapes of their fields, so they can be renamed. A field that names its release has no shape in the layout of 0.2.
+//! shapes of their fields, so they can be renamed. The schema of a release leaves out the variants and fields that name a
+//! later one, so any other change makes it differ from the released file.
 //!
 //! The tests of `restante-state` also include this file, for its records. The `serde-reflection`
 //! crate cannot do this work, because it allows only one type for each name, and so no generic types.
@@ -16,9 +17,22 @@ use serde::Deserialize;
 use serde::de::value::{Error, U32Deserializer};
 use serde::de::{DeserializeSeed, Deserializer, EnumAccess, MapAccess, SeqAccess, VariantAccess, Visitor};
 
-/// The schema of some root types.
+/// The releases whose formats are frozen, with the versions in the names of their files.
+const FROZEN: [(Release, &str); 2] = [(Release::V0_2, "0.2.0"), (Release::V0_3, "0.3.0")];
+
+/// Compares the schema of each frozen release with its file. `add_roots` adds the root types that the release has.
+pub fn check_frozen_releases(add_roots: impl Fn(&mut Schema, Release)) {
+    for (release, version) in FROZEN {
+        let mut schema = Schema::of(release);
+        add_roots(&mut schema, release);
+        schema.check(&format!("schema-{version}.txt"));
+    }
+}
+
+/// The schema of some root types, as one release knows them.
 #[derive(Default)]
 pub struct Schema {
+    release: Release,
     /// The shape of each root, and of each variant under the key `Enum index Variant`.
     lines: BTreeMap<String, String>,
     /// The variants in which every enum has been explored.
@@ -32,10 +46,19 @@ pub struct Schema {
 }
 
 impl Schema {
+    /// An empty schema of `release`.
+    pub fn of(release: Release) -> Self {
+        Self { release, ..Self::default() }
+    }
+
     /// Adds a root type, and all enums in it.
     pub fn root<T: Deserialize<'static>>(&mut self, name: &str) -> &mut Self {
+        self.trace::<T>(name, self.release)
+    }
+
+    fn trace<T: Deserialize<'static>>(&mut self, name: &str, layout: Release) -> &mut Self {
         loop {
-            if let Err(error) = T::deserialize(&mut *self) {
+            if let Err(error) = with_layout(layout, || T::deserialize(&mut *self)).0 {
                 panic!("cannot trace {name} beyond{}: {error}", self.shape);
             }
             self.lines.insert(name.to_owned(), std::mem::take(&mut self.shape).trim().to_owned());
@@ -48,19 +71,24 @@ impl Schema {
     /// Like [`Self::root`], for a type that can gain no field, because its readers know only one layout.
     #[allow(dead_code, reason = "the records of `restante-state` can all grow")]
     pub fn fixed_root<T: Deserialize<'static>>(&mut self, name: &str) -> &mut Self {
-        with_layout(Release::NEWEST, || self.root::<T>(name)).0
+        self.trace::<T>(name, Release::NEWEST)
     }
 
     /// Compares the schema with the file `name`, which never changes.
     #[expect(clippy::disallowed_methods, reason = "a test reads and writes its own files")]
-    pub fn check(&self, name: &str) {
+    fn check(&self, name: &str) {
         let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
         if std::env::var_os("RESTANTE_WRITE_GOLDEN").is_some() && !path.exists() {
             let lines = self.lines.iter().map(|(key, shape)| format!("{key}: {shape}").trim_end().to_owned() + "\n");
             std::fs::write(&path, String::from_iter(lines)).expect("a writable directory");
         }
         let problems = self.differences(&std::fs::read_to_string(&path).expect("the released schema"));
-        assert!(problems.is_empty(), "{}:\n  {}\nSee crates/proto/src/release.", path.display(), problems.join("\n  "));
+        assert!(
+            problems.is_empty(),
+            "{}:\n  {}\nSee \"Compatibility\" in CONTRIBUTING.md.",
+            path.display(),
+            problems.join("\n  ")
+        );
     }
 
     /// What is wrong with this schema, given the text of the `released` one.
@@ -68,13 +96,16 @@ impl Schema {
         let released = BTreeMap::from_iter(released.lines().filter_map(|line| line.split_once(':')));
         let changed = released.iter().filter_map(|(key, shape)| match self.lines.get(*key) {
             None => Some(format!("`{key}` was released, and must keep its name and its index")),
-            Some(now) => (now != shape.trim()).then(|| {
-                format!("`{key}` was{shape} and is {now}; a new field needs `#[serde(default, with = \"v0_3\")]`")
-            }),
+            Some(now) => (now != shape.trim())
+                .then(|| format!("`{key}` was{shape} and is {now}; a new field must name an unpublished release")),
         });
         let added = self.lines.keys().filter(|key| !released.contains_key(key.as_str()));
         changed
-            .chain(added.map(|key| format!("`{key}` is new; list it in `Release::of_variant` or `Kind::since`")))
+            .chain(
+                added.map(|key| {
+                    format!("`{key}` is new; a new variant or record kind must name an unpublished release")
+                }),
+            )
             .collect()
     }
 
@@ -124,7 +155,9 @@ impl<'de> Deserializer<'de> for &mut Schema {
         deserialize_u16 " u16" visit_u16(1);
         deserialize_u32 " u32" visit_u32(1);
         deserialize_u128 " u128" visit_u128(1);
+        deserialize_i32 " i32" visit_i32(1);
         deserialize_i64 " i64" visit_i64(1);
+        deserialize_char " char" visit_char('a');
         // It is a name and a permission.
         deserialize_str " str" visit_borrowed_str("admin");
         deserialize_string " str" visit_borrowed_str("admin");
@@ -134,7 +167,7 @@ impl<'de> Deserializer<'de> for &mut Schema {
     }
 
     serde::forward_to_deserialize_any! {
-        i8 i16 i32 i128 f32 f64 char identifier ignored_any
+        i8 i16 i128 f32 f64 identifier ignored_any
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
@@ -188,7 +221,7 @@ impl<'de> Deserializer<'de> for &mut Schema {
         let path = type_name::<V::Value>();
         let short = short_name(type_name::<V::Value>());
         assert_eq!(*self.paths.entry(short.clone()).or_insert(path), path, "two enums have the same name");
-        let is_old = |(_, variant): &(u32, &&str)| Release::of_variant(name, variant) == Release::V0_2;
+        let is_old = |(_, variant): &(u32, &&str)| Release::of_variant(name, variant) <= self.release;
         let keys = Vec::from_iter(
             (0..).zip(variants).filter(is_old).map(|(index, it)| (index, format!("{short} {index:02} {it}"))),
         );

@@ -1,5 +1,5 @@
 //! What goes into a log entry and what comes out of it: actors, valid commands, effects, errors and the rules of
-//! the previous release.
+//! earlier releases.
 
 pub(crate) mod actor;
 pub(crate) mod budget;

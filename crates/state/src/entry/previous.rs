@@ -1,8 +1,10 @@
-//! What `apply` still does at the feature levels of the previous release, 0.2.
+//! What `apply` still does at the feature levels of earlier releases.
 //!
-//! Until a cluster's level rises, its servers may run 0.2, so this build must reach the same state as that one and store
-//! nothing that it cannot read. Every rule that differs has a method here, and no other module compares feature levels. The
-//! release after 0.3 deletes this module, with the branches that ask it.
+//! At a release's level, this build must reach the same state as that release and store nothing that it cannot read. Every rule
+//! that differs has a method here, and no other module compares feature levels.
+//!
+//! The rules of 0.2 stay although its servers no longer run beside this build. A cluster of 0.3 may still be held at level 2, and
+//! a data directory or a continuous backup may have entries of that level to replay.
 //!
 //! The reference model has only those of these rules that a simulated upgrade cannot avoid. `tests/corpus` holds them all in place.
 
@@ -11,12 +13,12 @@ use restante_proto::FeatureLevel;
 /// The rules of one feature level, as far as they differ from the newest.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rules {
-    is_previous: bool,
+    is_0_2: bool,
 }
 
 impl Rules {
     pub fn at(level: FeatureLevel) -> Self {
-        Self { is_previous: level < FeatureLevel::V0_3 }
+        Self { is_0_2: level < FeatureLevel::V0_3 }
     }
 
     /// 0.2 cannot pause, so a state at `level` needs this one in order to be restored paused.
@@ -26,75 +28,75 @@ impl Rules {
 
     /// 0.2 has no effect hash, and no record for it.
     pub fn hashes_effects(self) -> bool {
-        !self.is_previous
+        !self.is_0_2
     }
 
     /// 0.2 has a limit for each kind of work, which namespaces do not share in turns. It continues the oldest work first,
     /// removes all subscriptions of a session at once, and does not say when a deletion of objects began.
     pub fn shares_work_budget(self) -> bool {
-        !self.is_previous
+        !self.is_0_2
     }
 
     /// 0.2 leases, moves and delivers messages that unfinished work is about to remove.
     pub fn withholds_removed_messages(self) -> bool {
-        !self.is_previous
+        !self.is_0_2
     }
 
     /// 0.2 makes a job a suspect at its first death, gives one suspect to every idle consumer, and can start the job of a queue
     /// with a single attempt twice.
     pub fn isolates_by_halving(self) -> bool {
-        !self.is_previous
+        !self.is_0_2
     }
 
     /// 0.2 records neither the senders, the tasks, the arguments nor the attempts of jobs, and its new queues show all jobs to everyone.
     pub fn describes_jobs(self) -> bool {
-        !self.is_previous
+        !self.is_0_2
     }
 
     /// 0.2 logs every publish, and cannot receive one that is relayed.
     pub fn relays_publishes(self) -> bool {
-        !self.is_previous
+        !self.is_0_2
     }
 
     /// 0.2 remembers that an operation was rejected as busy, so every retry gets that rejection too.
     pub fn remembers_busy(self) -> bool {
-        self.is_previous
+        self.is_0_2
     }
 
     /// 0.2 charges the last values that a subscription starts with, skips those that do not fit, and forgets an unfinished
     /// replay with its connection.
     pub fn replays_without_charge(self) -> bool {
-        !self.is_previous
+        !self.is_0_2
     }
 
     /// 0.2 publishes a will whatever its topic has received since its server failed.
     pub fn watches_wills(self) -> bool {
-        !self.is_previous
+        !self.is_0_2
     }
 
     /// 0.2 publishes a will under `$SYS` like any other.
     pub fn discards_reserved_wills(self) -> bool {
-        !self.is_previous
+        !self.is_0_2
     }
 
     /// 0.2 allows fewer roles per namespace.
     pub fn roles_max(self) -> u64 {
-        if self.is_previous { 10_000 } else { restante_proto::limits::ROLES_MAX }
+        if self.is_0_2 { 10_000 } else { restante_proto::limits::ROLES_MAX }
     }
 
     /// 0.2 refunds the rate of a queue's latest lease only.
     pub fn refunds_every_lease(self) -> bool {
-        !self.is_previous
+        !self.is_0_2
     }
 
     /// 0.2 does not record which queue a dead letter counts against, so those that it has stored never block one.
     pub fn limits_dead_letters(self) -> bool {
-        !self.is_previous
+        !self.is_0_2
     }
 
     /// 0.2 ends the deletion of an account's delayed messages whenever it has none, even while its last one is being
     /// rescheduled, and at no other time.
     pub fn ends_cancellation_with_sweep(self) -> bool {
-        !self.is_previous
+        !self.is_0_2
     }
 }

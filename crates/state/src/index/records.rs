@@ -1,16 +1,19 @@
 //! The keys and values of checkpoint records.
 //!
-//! A key is `shard (u16) | kind (u8) | ids`, big-endian, so that a record sorts after those it refers to. A value is
+//! A key is `shard (u16) | kind | ids`, big-endian, so that a record sorts after those it refers to. A value is
 //! `version (u8) | postcard`, except that the contents of a run are stored as they are. The version is that of the oldest
 //! [release](restante_proto::release) that can read the record, so it differs between records.
+
+mod kinds;
 
 use std::ops::Deref;
 
 use restante_proto::release::with_layout;
-use restante_proto::storage::records::{BACKLOG_KIND, CONTENT_KIND, EXPIRING_KIND, SORTED_KINDS_START};
 use restante_proto::{MessageId, Release, Scope, ShardId};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
+
+pub(crate) use self::kinds::Kind;
 
 /// The version of the records that need `release`.
 pub const fn records_version(release: Release) -> u8 {
@@ -19,151 +22,6 @@ pub const fn records_version(release: Release) -> u8 {
 
 /// The only shard.
 const SHARD: ShardId = Scope::DEFAULT.shard;
-
-/// The type of a record: the third byte of its key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u8)]
-pub(crate) enum Kind {
-    Meta = 1,
-    Progress = 2,
-    Connection = 3,
-    Disk = 4,
-    Registration = 5,
-    Inbox = 6,
-    Producer = 7,
-    Will = 8,
-    WillMark = 9,
-    Server = 10,
-    Retired = 11,
-    Topic = 12,
-    Subscriber = 13,
-    Subscription = 14,
-    /// An exchange or a binding.
-    Routing = 15,
-    Release = 16,
-    Settings = 17,
-    Consumer = 18,
-    Cursor = 19,
-    Access = 20,
-    Namespace = 21,
-    Role = 22,
-    User = 23,
-    Token = 24,
-    Session = 25,
-    LastValue = 26,
-    Account = 27,
-    Schedule = 28,
-    Globals = 29,
-    EndedFilters = 30,
-    /// Describes the message state. It is the last kind that a start loads.
-    Messages = 31,
-    Run = SORTED_KINDS_START,
-    Span = BACKLOG_KIND,
-    Retained = 34,
-    Timer = 35,
-    Annotation = 36,
-    Chain = 37,
-    Ready = 38,
-    Due = 39,
-    IdempotencyKey = EXPIRING_KIND,
-    Request = 41,
-    Rank = 42,
-    Late = 43,
-    Ended = 44,
-    EndOrder = 45,
-    Tiered = 46,
-    Summaries = 47,
-    Node = 48,
-    DependsOn = 49,
-    Dependent = 50,
-    Mark = 51,
-    UniqueJob = 52,
-    DeadJob = 53,
-    TaskStats = 54,
-    HeldSlots = 55,
-    SlotWaiter = 56,
-    KeptResult = 57,
-    WaitingLetter = 58,
-    Head = 59,
-    Contents = CONTENT_KIND,
-}
-
-impl Kind {
-    /// The release that added the kind.
-    pub fn since(self) -> Release {
-        match self {
-            Self::Routing | Self::Release | Self::Globals | Self::Will | Self::WillMark | Self::EndedFilters => {
-                Release::V0_3
-            }
-            Self::Connection => Release::V0_3,
-            _ if (Self::Summaries..=Self::Head).contains(&self) => Release::V0_3,
-            _ => Release::V0_2,
-        }
-    }
-
-    pub const ALL: [Self; 60] = [
-        Self::Meta,
-        Self::Progress,
-        Self::Connection,
-        Self::Disk,
-        Self::Registration,
-        Self::Inbox,
-        Self::Producer,
-        Self::Will,
-        Self::WillMark,
-        Self::Server,
-        Self::Retired,
-        Self::Topic,
-        Self::Subscriber,
-        Self::Subscription,
-        Self::Routing,
-        Self::Release,
-        Self::Settings,
-        Self::Consumer,
-        Self::Cursor,
-        Self::Access,
-        Self::Namespace,
-        Self::Role,
-        Self::User,
-        Self::Token,
-        Self::Session,
-        Self::LastValue,
-        Self::Account,
-        Self::Schedule,
-        Self::Globals,
-        Self::EndedFilters,
-        Self::Messages,
-        Self::Run,
-        Self::Span,
-        Self::Retained,
-        Self::Timer,
-        Self::Annotation,
-        Self::Chain,
-        Self::Ready,
-        Self::Due,
-        Self::IdempotencyKey,
-        Self::Request,
-        Self::Rank,
-        Self::Late,
-        Self::Ended,
-        Self::EndOrder,
-        Self::Tiered,
-        Self::Summaries,
-        Self::Node,
-        Self::DependsOn,
-        Self::Dependent,
-        Self::Mark,
-        Self::UniqueJob,
-        Self::DeadJob,
-        Self::TaskStats,
-        Self::HeldSlots,
-        Self::SlotWaiter,
-        Self::KeptResult,
-        Self::WaitingLetter,
-        Self::Head,
-        Self::Contents,
-    ];
-}
 
 /// A record that cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -197,7 +55,7 @@ pub(crate) fn key(kind: Kind, ids: &[u64]) -> Vec<u8> {
     key
 }
 
-/// A [`key`] of up to four ids that needs no allocation.
+/// A [`key`] of the message state, with up to four ids, that needs no allocation.
 pub(crate) struct RowKey {
     bytes: [u8; 3 + 4 * 8],
     len: usize,
@@ -208,7 +66,8 @@ impl RowKey {
     pub fn new<const N: usize>(kind: Kind, ids: [u64; N]) -> Self {
         let mut key = Self { bytes: [0; _], len: 3 + N * 8 };
         key.bytes[..2].copy_from_slice(&SHARD.to_be_bytes());
-        key.bytes[2] = kind as u8;
+        debug_assert_eq!(kind.bytes().len(), 1, "only kinds of the catalog have two bytes");
+        key.bytes[2] = kind.bytes()[0];
         for (bytes, id) in key.bytes[3..3 + N * 8].chunks_exact_mut(8).zip(ids) {
             bytes.copy_from_slice(&id.to_be_bytes());
         }
@@ -237,38 +96,15 @@ pub(crate) fn put_key_of_bytes(buffer: &mut Vec<u8>, kind: Kind, bytes: &[u8]) {
 }
 
 fn put_key_prefix(buffer: &mut Vec<u8>, kind: Kind, more: usize) {
-    buffer.reserve(3 + more);
+    buffer.reserve(size_of::<ShardId>() + kind.bytes().len() + more);
     buffer.extend_from_slice(&SHARD.to_be_bytes());
-    buffer.push(kind as u8);
+    buffer.extend_from_slice(kind.bytes());
 }
 
 /// Splits a key into its kind and ids, and validates its length.
 pub(crate) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
     let bad = || BadRecord::Key { key: key.iter().map(|b| format!("{b:02x}")).collect() };
-    let ([a, b, kind], ids) = key.split_first_chunk::<3>().ok_or_else(bad)?;
-    let kind = Kind::ALL.into_iter().find(|existing| *existing as u8 == *kind).ok_or_else(bad)?;
-    let expected = match kind {
-        Kind::Meta | Kind::Access | Kind::Globals | Kind::Messages => 0,
-        Kind::Release | Kind::Namespace | Kind::Token | Kind::Session | Kind::Schedule | Kind::EndedFilters => 8,
-        Kind::Server => ids.len(),
-        Kind::Head => 8,
-        Kind::Routing
-        | Kind::Progress
-        | Kind::Connection
-        | Kind::Registration
-        | Kind::Inbox
-        | Kind::Producer
-        | Kind::Retired => 8,
-        Kind::Topic | Kind::Settings | Kind::Will | Kind::Consumer | Kind::Run | Kind::Contents => 8,
-        Kind::Annotation | Kind::Due | Kind::Request | Kind::EndOrder | Kind::Tiered | Kind::WaitingLetter => 16,
-        Kind::Chain | Kind::Ready | Kind::Rank | Kind::Late | Kind::Ended => 24,
-        Kind::Account | Kind::Disk | Kind::Subscriber | Kind::Span | Kind::Retained => 16,
-        Kind::Summaries | Kind::Node | Kind::KeptResult | Kind::Mark | Kind::TaskStats | Kind::HeldSlots => 16,
-        Kind::DependsOn | Kind::Dependent | Kind::UniqueJob | Kind::DeadJob => 24,
-        Kind::Timer | Kind::IdempotencyKey | Kind::WillMark | Kind::SlotWaiter => 32,
-        Kind::Subscription | Kind::Cursor | Kind::Role | Kind::User | Kind::LastValue => ids.len().max(9),
-    };
-    if ShardId::from_be_bytes([*a, *b]) == SHARD && ids.len() == expected { Ok((kind, ids)) } else { Err(bad()) }
+    key.strip_prefix(&SHARD.to_be_bytes()).and_then(Kind::split).ok_or_else(bad)
 }
 
 /// The `index`-th id of a key that [`split_key`] has validated.
@@ -371,7 +207,7 @@ mod tests {
             assert!(split_key(&key).is_ok());
             assert!(matches!(split_key(&[key, vec![0]].concat()), Err(BadRecord::Key { .. })));
         }
-        assert!(split_key(&[0, 1, Kind::Meta as u8]).is_err(), "another shard");
+        assert!(split_key(&[&[0, 1], Kind::Meta.bytes()].concat()).is_err(), "another shard");
         assert!(split_key(&[0, 0, 99]).is_err());
         assert!(split_key(&[]).is_err());
     }

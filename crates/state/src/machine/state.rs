@@ -440,6 +440,6 @@ mod tests {
         assert_eq!(load(&[(key.clone(), vec![99])]), Some(Unsupported::Records { found: 99, known: 14 }));
         assert_eq!(load(&[(key.clone(), vec![13])]), None);
         let other_shard = Scope { shard: 1, ..Scope::DEFAULT };
-        assert_eq!(load(&[(vec![0, 1, Kind::Meta as u8], vec![])]), Some(Unsupported::Scope(other_shard)));
+        assert_eq!(load(&[([&[0, 1], Kind::Meta.bytes()].concat(), vec![])]), Some(Unsupported::Scope(other_shard)));
     }
 }

@@ -14,8 +14,12 @@ fn verify(records: &Records) -> Result<StateMachine, LoadError> {
     StateMachine::verify(records.clone().into_iter())
 }
 
+fn kind_of(key: &[u8]) -> Kind {
+    records::split_key(key).unwrap().0
+}
+
 fn of_kind(changes: &[Change], kind: Kind) -> usize {
-    changes.iter().flat_map(Change::records).filter(|(key, _)| key[2] == kind as u8).count()
+    changes.iter().flat_map(Change::records).filter(|(key, _)| kind_of(key) == kind).count()
 }
 
 /// Contents that are too large to be stored inline.
@@ -215,7 +219,7 @@ fn missing_record_fails_the_entry_that_needs_it() {
     for kind in [Kind::Run, Kind::Span] {
         let (mut fixture, _, b) = with_three_of(LARGE);
         fixture.flush();
-        let key = fixture.store.records().into_keys().rfind(|key| key[2] == kind as u8).unwrap();
+        let key = fixture.store.records().into_keys().rfind(|key| kind_of(key) == kind).unwrap();
         fixture.store.apply(&[Change::Remove { key }]);
         assert!(fixture.state.backlog(b, Offset(0), 9, usize::MAX).is_err(), "{kind:?}");
         let mut frames = BytesMut::new();
@@ -228,12 +232,26 @@ fn missing_record_fails_the_entry_that_needs_it() {
 }
 
 #[test]
+fn catalog_kind_of_a_later_release_is_rejected_and_not_skipped() {
+    let (mut fixture, _, _) = with_three_messages();
+    fixture.flush();
+    let key = [records::key(Kind::Globals, &[]), vec![u8::MAX; 9]].concat();
+    let value = Bytes::from(records::encode(&()));
+    assert!(matches!(crate::restored_record(&key, &value, 1), Err(BadRecord::Key { .. })));
+
+    let mut stored = fixture.store.records();
+    stored.insert(key, value);
+    assert!(matches!(verify(&stored), Err(LoadError::Record { source: BadRecord::Key { .. }, .. })));
+    assert!(StateMachine::load(std::sync::Arc::new(crate::MemoryStore::from_iter(stored))).is_err());
+}
+
+#[test]
 fn a_damaged_checkpoint_is_rejected() {
     let (mut fixture, _, b) = with_three_messages();
     fixture.flush();
     let good = fixture.store.records();
     assert!(verify(&good).is_ok());
-    for key in good.keys().filter(|key| key[2] != Kind::Progress as u8 && key[2] != Kind::Producer as u8) {
+    for key in good.keys().filter(|key| kind_of(key) != Kind::Progress && kind_of(key) != Kind::Producer) {
         let mut bad = good.clone();
         bad.remove(key);
         assert!(matches!(verify(&bad), Err(LoadError::Inconsistent(_))), "without {key:?}");
@@ -244,12 +262,12 @@ fn a_damaged_checkpoint_is_rejected() {
             bad.insert(key.clone(), value);
             assert!(verify(&bad).is_err(), "{key:?}");
         }
-        if key[2] != Kind::Contents as u8 {
+        if kind_of(key) != Kind::Contents {
             bad.insert(key.clone(), [&[99], &value[1..]].concat().into());
             let error = verify(&bad).err();
             // The metadata record comes first, so its version stands for that of the whole checkpoint.
             let is_expected = match error {
-                Some(LoadError::Unsupported(Unsupported::Records { found: 99, .. })) => key[2] == Kind::Meta as u8,
+                Some(LoadError::Unsupported(Unsupported::Records { found: 99, .. })) => kind_of(key) == Kind::Meta,
                 Some(LoadError::Record { source: BadRecord::Version { found: 99, .. }, .. }) => true,
                 _ => false,
             };

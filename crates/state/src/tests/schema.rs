@@ -22,9 +22,13 @@ use crate::index::{jobs, letters, relations, summaries};
 
 #[test]
 fn every_change_to_a_released_record_names_its_release() {
-    let schema = &mut Schema::default();
-    for kind in Kind::ALL.into_iter().filter(|kind| kind.since() == Release::V0_2) {
-        let name = &format!("record {:03}", kind as u8);
+    tracer::check_frozen_releases(add_records);
+}
+
+fn add_records(schema: &mut Schema, release: Release) {
+    for kind in Kind::ALL.iter().filter(|kind| kind.since() <= release) {
+        let bytes = Vec::from_iter(kind.bytes().iter().map(|byte| format!("{byte:03}")));
+        let name = &format!("record {}", bytes.join("."));
         match kind {
             Kind::Meta => schema.root::<values::MetaRecord>(name),
             Kind::Progress => schema.root::<values::ProgressRecord>(name),
@@ -86,5 +90,4 @@ fn every_change_to_a_released_record_names_its_release() {
             Kind::Connection => schema.root::<crate::catalog::amqp::connections::Connection>(name),
         };
     }
-    schema.check("schema-0.2.0.txt");
 }
