@@ -42,7 +42,6 @@ class Soak:
 
     def upgrade(self):
         """Follows docs/how-to/upgrade-a-cluster.md."""
-        old_level = self.cluster.metrics(SERVERS[0])["feature_level"]
         self.cluster.lead(SERVERS[-1])
         for name in SERVERS:
             self.runner.note("upgrade", name)
@@ -53,7 +52,8 @@ class Soak:
             self.cluster.cli(f"server undrain {name}")
             self.cluster.until_healthy()
             self.traffic.until_flowing()
-        self.cluster.until_metric(SERVERS, "feature_level", lambda level: level > old_level)
+        newest = self.cluster.metrics(SERVERS[0])["supported_feature_level"]
+        self.cluster.until_metric(SERVERS, "feature_level", lambda level: level == newest)
         self.traffic.upgrade()
         self.traffic.until_flowing()
 

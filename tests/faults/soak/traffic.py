@@ -11,7 +11,7 @@ class Client(NamedTuple):
     command: str
     # Streams that must appear once it runs.
     streams: str = ""
-    # Whether it needs an upgraded cluster.
+    # Whether it needs the upgraded cluster or the upgraded Python worker.
     is_new: bool = False
     # The release of its Python package.
     release: str = "new"
@@ -25,7 +25,7 @@ WORKERS = {
     "new-consumer": Client("python3 native.py work new"),
     "python-worker": Client(f"python3 -m restante.tasks app {WORKER_OPTIONS}", "schedule/python"),
     "node-worker": Client(f"node_modules/.bin/restante-worker app.mjs {WORKER_OPTIONS}", "schedule/node"),
-    "celery-worker": Client(CELERY, is_new=True),
+    "celery-worker": Client(CELERY),
 }
 # These are not, because they need their memory to receive a message exactly once.
 READERS = {
@@ -42,8 +42,8 @@ SENDERS = {
     "visitors": Client("python3 visitors.py mqtt http knock", "visit/mqtt visit/http"),
     "python-flows": Client("python3 app.py flows", "flow/python", is_new=True),
     "node-flows": Client("node app.mjs flows", "flow/node", is_new=True),
-    "celery-tasks": Client("python3 celery_app.py", "celery/jobs", is_new=True),
-    "amqp-visitors": Client("python3 visitors.py amqp", "visit/amqp", is_new=True),
+    "celery-tasks": Client("python3 celery_app.py", "celery/jobs"),
+    "amqp-visitors": Client("python3 visitors.py amqp", "visit/amqp"),
 }
 CLIENTS = WORKERS | READERS | SENDERS
 BACKLOG_READER = Client("python3 native.py backlog new")

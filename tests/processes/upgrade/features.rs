@@ -6,9 +6,11 @@ use std::process::Stdio;
 
 use mqtt_proto::{QoS, QosPid, v5};
 use restante_client::ClientSettings;
+use restante_proto::FeatureLevel;
 use restante_proto::security::auth::{Credentials, Secret};
 use serde_json::Value;
 
+use super::flows::Flows;
 use crate::protocols::mqtt::client as mqtt;
 use crate::support::{Cluster, TIMEOUT, http, run, wait_for};
 
@@ -54,15 +56,20 @@ pub struct Features {
     jobs: Vec<String>,
     /// What the commands print that show the first messages.
     stored: Vec<String>,
+    /// `None` in a cluster that starts below feature level 3.
+    flows: Option<Flows>,
 }
 
 impl Features {
-    pub fn start(cluster: &Cluster, old: &Path) -> Self {
-        let token = Default::default();
-        let lease = Default::default();
-        let jobs = Default::default();
-        let stored = Default::default();
-        let mut features = Self { old: old.to_owned(), token, lease, jobs, stored };
+    pub fn start(cluster: &Cluster, old: &Path, level: FeatureLevel) -> Self {
+        let mut features = Self {
+            old: old.to_owned(),
+            token: String::new(),
+            lease: String::new(),
+            jobs: Vec::new(),
+            stored: Vec::new(),
+            flows: (level >= FeatureLevel::V0_3).then(|| Flows::start(cluster, old)),
+        };
         for command in [
             &["role", "create", "sender", "send queue:results"][..],
             &["user", "create", "app", "--role", "sender"],
@@ -129,6 +136,9 @@ impl Features {
         let before = ticks();
         wait_for("an occurrence of the schedule", || (ticks() > before).then_some(()));
         assert!(self.stored.is_empty() || self.first_messages(cluster) == self.stored);
+        if let Some(flows) = &mut self.flows {
+            flows.exercise(cluster);
+        }
     }
 
     /// Compares the digests of all servers while the schedule is paused, and returns the status.
@@ -166,6 +176,9 @@ impl Features {
         device.subscribe("config/#", QoS::Level0);
         assert_eq!(device.take(), "config/device on");
         device.disconnect();
+        if let Some(flows) = &self.flows {
+            flows.check_stored(cluster);
+        }
     }
 
     fn first_messages(&self, cluster: &Cluster) -> Vec<String> {

@@ -10,6 +10,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use restante_client::Client;
+use restante_proto::FeatureLevel;
 use serde_json::Value;
 
 use super::features::admin_settings;
@@ -25,16 +26,20 @@ pub struct Load {
 impl Load {
     const PLAN: (u64, u64) = (2, 2);
 
-    pub async fn start(cluster: &Cluster, phase: &str, old: &Path) -> Self {
+    pub async fn start(cluster: &Cluster, phase: &str, old: &Path, level: FeatureLevel) -> Self {
         let (senders, recipients) = Self::PLAN;
         let plan = Plan { senders, recipients, messages_each: 10, per_second: 50, ..Plan::default() };
         let traffic = Traffic::start_with(admin_settings(cluster), plan).await;
         let new = Path::new(RESTANTE);
-        let streams = [(false, old, new), (false, new, old), (true, old, new), (true, new, old)];
-        let streams = streams.into_iter().enumerate();
-        let streams = streams
-            .map(|(n, (is_queue, from, to))| Stream::start(cluster, &format!("{phase}-{n}"), is_queue, from, to));
-        Self { traffic, streams: streams.collect() }
+        let mut routes = vec![Route::Inbox, Route::Queue];
+        routes.extend((level >= FeatureLevel::V0_3).then_some(Route::Exchange));
+        let mut streams = Vec::new();
+        for route in routes {
+            for (from, to) in [(old, new), (new, old)] {
+                streams.push(Stream::start(cluster, &format!("{phase}-{}", streams.len()), route, from, to));
+            }
+        }
+        Self { traffic, streams }
     }
 
     pub fn wait_for_progress(&self) {
@@ -55,10 +60,19 @@ impl Load {
     }
 }
 
+/// How the messages of a [`Stream`] reach its receiver.
+#[derive(Clone, Copy, PartialEq)]
+enum Route {
+    Inbox,
+    Queue,
+    /// Through an exchange into a declared queue.
+    Exchange,
+}
+
 /// One process sends the numbers 1, 2, 3 and so on to an inbox or a queue, and another receives them.
 struct Stream {
     name: String,
-    is_queue: bool,
+    route: Route,
     output: PathBuf,
     stop: Arc<AtomicBool>,
     /// Returns the last number.
@@ -68,17 +82,22 @@ struct Stream {
 }
 
 impl Stream {
-    fn start(cluster: &Cluster, name: &str, is_queue: bool, from: &Path, to: &Path) -> Self {
+    fn start(cluster: &Cluster, name: &str, route: Route, from: &Path, to: &Path) -> Self {
         let command = |program, arguments| cluster.restante_at(program, arguments);
-        let [create, send, receive]: [&[&str]; 3] = match is_queue {
-            true => [
-                &["queue", "create", name],
-                &["queue", "send", name, "--lines", "--key", "k"],
-                &["work", name, "--", "sh", "-c", r#"echo "{\"payload\": \"$(cat)\"}""#],
+        let work = ["work", name, "--", "sh", "-c", r#"echo "{\"payload\": \"$(cat)\"}""#];
+        let [create, send, receive]: [&[&str]; 3] = match route {
+            Route::Inbox => [&["register", name], &["send", "--to", name, "--lines"], &["consume", name, "--json"]],
+            Route::Queue => [&["queue", "create", name], &["queue", "send", name, "--lines", "--key", "k"], &work],
+            Route::Exchange => [
+                &["queue", "declare", name],
+                &["exchange", "publish", "amq.direct", "--routing-key", name, "--lines", "--key", "k"],
+                &work,
             ],
-            false => [&["register", name], &["send", "--to", name, "--lines"], &["consume", name, "--json"]],
         };
         run(&mut command(from, create)).ok();
+        if route == Route::Exchange {
+            run(&mut cluster.restante_at(from, &["binding", "add", "amq.direct", "--queue", name, "--key", name])).ok();
+        }
         let output = cluster.directory().join(format!("{name}.jsonl"));
         let receiver = command(to, receive).stdout(File::create(&output).expect("a file")).spawn().expect("a receiver");
         let mut sender = command(from, send).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("a sender");
@@ -94,7 +113,7 @@ impl Stream {
             }
             last
         });
-        Self { name: name.to_owned(), is_queue, output, stop, feeder: Some(feeder), sender, receiver }
+        Self { name: name.to_owned(), route, output, stop, feeder: Some(feeder), sender, receiver }
     }
 
     fn received(&self) -> Vec<u64> {
@@ -108,7 +127,7 @@ impl Stream {
         self.stop.store(true, Ordering::Relaxed);
         let last = self.feeder.take().expect("a feeder").join().expect("the sender takes its input");
         assert!(wait_for("the sender to exit", || self.sender.try_wait().unwrap()).success(), "{}", self.name);
-        let kind = if self.is_queue { "queue" } else { "inbox" };
+        let kind = if self.route == Route::Inbox { "inbox" } else { "queue" };
         let counters = wait_for("all acks", || {
             let counters = cluster.run(&[kind, "show", &self.name, "--json"]).json()["stats"]["counters"].clone();
             (counters["acked"] == counters["received"]).then_some(counters)
