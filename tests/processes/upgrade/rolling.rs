@@ -87,11 +87,11 @@ impl Build {
     }
 }
 
-/// An operation that no release before the newest knows.
-fn newest_operation() -> Operation {
+/// An operation that no release before the newest knows, if that has added one.
+fn newest_operation() -> Option<Operation> {
     match Release::NEWEST {
-        Release::V0_2 => unreachable!("0.2 is not the newest release"),
-        Release::V0_3 => Operation::TakeDigest,
+        Release::V0_2 => None,
+        Release::V0_3 => Some(Operation::TakeDigest),
     }
 }
 
@@ -113,9 +113,11 @@ async fn upgrade_and_roll_back(first: &Build, old: &Build) {
     let mut features = Features::start(&cluster, old_cli, old_level);
     features.compare_states(&cluster);
     run(&mut cluster.restante_at(old_cli, &["backup", &backup])).ok();
-    if first.supported < new.supported {
+    if first.supported < new.supported
+        && let Some(operation) = newest_operation()
+    {
         // The client withholds this, because a server of 0.2 would close the connection.
-        let too_new = client.operate(newest_operation()).await;
+        let too_new = client.operate(operation).await;
         assert!(matches!(too_new, Err(Error::Rejected(ErrorCode::Version { .. }))), "{too_new:?}");
     }
 
