@@ -6,7 +6,7 @@ import sys
 import urllib.request
 
 import jobs
-from brokers import wait_for
+from brokers import wait_until
 from celery import Celery
 
 app = Celery(broker=os.environ["AMQP_URL"], backend="rpc://")
@@ -30,9 +30,9 @@ def check():
     for _ in range(40):
         add.apply_async((0, 0), countdown=86_400, ignore_result=True)
     assert add.apply_async((2, 3), countdown=1).get(timeout=120) == 5
-    wait_for("three pongs", lambda: len(app.control.ping(limit=3, timeout=10)) == 3)
+    wait_until("three workers answer a ping", lambda: len(app.control.ping(limit=3, timeout=10)) == 3)
     inspect = app.control.inspect(limit=3, timeout=10)
-    wait_for("the countdowns", lambda: sum(map(len, (inspect.scheduled() or {}).values())) == 40)
+    wait_until("the workers hold the countdowns", lambda: sum(map(len, (inspect.scheduled() or {}).values())) == 40)
     with urllib.request.urlopen("http://127.0.0.1:8080/v1/queues/celery/jobs?task=add&state=in_flight") as response:
         assert {job["task"] for job in json.load(response)["jobs"]} == {"add"}
 
