@@ -4,17 +4,30 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from .. import _errors, _native
 from .._errors import BatchError, NotFoundError, RestanteError
 from .enqueuing import Enqueuer
 from .waiting import wait
 
-if TYPE_CHECKING:
-    from ..tasks._flow_plan import Node
-
 _BATCH_JOBS = 1000
+
+
+class Node(Protocol):
+    """One job of a flow."""
+
+    queue: str
+    id: int
+    """0 until the job is stored."""
+    last_member: int
+    """The id of the job that was last sent as awaited by this one."""
+
+    @property
+    def dependent(self) -> Node | None:
+        """The job that awaits this one."""
+
+    def message(self) -> _native.Message: ...
 
 
 async def send_flow(enqueuer: Enqueuer, rounds: Sequence[Sequence[Node]]) -> None:

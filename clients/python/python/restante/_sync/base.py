@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Callable, Iterable
 from contextlib import AbstractContextManager, suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar, Unpack
+from typing import Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar, Unpack
 
 from .. import _arguments, _errors, _native
 from .._arguments import Destination
@@ -17,9 +17,6 @@ from .._errors import AuthenticationError, ClosedError, ForkError, NotFoundError
 from .._message import Delivery, Message, MessageOptions, Payload, StoredMessage, encode
 from .._types import Address, Bookmark, Duration, PublishAck, Subscription, WhenFull
 from .waiting import wait
-
-if TYPE_CHECKING:
-    from ..tasks import Tasks
 
 T = TypeVar("T")
 Stored = TypeVar("Stored", bound=StoredMessage)
@@ -39,9 +36,22 @@ def ended() -> Exception:
     return _errors.build("closed", "Closed", "there is nothing more to receive: it was stopped or closed", [])
 
 
+class _Declarer(Protocol):
+    def declare(self, queue: str, /) -> None: ...
+
+
+class QueueOwner(Protocol):
+    """An application, such as a `Tasks`, that declares each of its queues before the first send to it."""
+
+    _declared: set[str]
+
+    @property
+    def _enqueuer(self) -> _Declarer: ...
+
+
 def declare(to: Any, *, again: bool = False) -> bool:
     """Declares `to` as `enqueue` would, if it is a queue from a `Tasks`, and returns whether it is one."""
-    tasks: Tasks | None = getattr(to, "_tasks", None)
+    tasks: QueueOwner | None = getattr(to, "_tasks", None)
     if tasks and (again or to.name not in tasks._declared):
         tasks._enqueuer.declare(to.name)
     return tasks is not None
@@ -80,7 +90,7 @@ class Named(Handle):
     """An inbox, a queue or a topic. Creating the handle does not contact the cluster."""
 
     _kind: ClassVar[Literal["inbox", "queue", "topic"]]
-    _tasks: Tasks | None = None
+    _tasks: QueueOwner | None = None
 
     def __init__(self, connection: Connection, name: str) -> None:
         super().__init__(connection)

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from asgiref.sync import async_to_sync
 from django import db
@@ -19,20 +19,31 @@ from django.core.cache import close_caches
 from .. import Decline, Job, PermanentFailure, Postpone, RestanteError, Retry
 from .._async import running
 from .._native import RESULT_BYTES_MAX
-from ..tasks import TaskRun, _current, current_async_job, current_job
+from ..tasks import TaskRun, _current, _execution, current_async_job, current_job
 from ..tasks._settings import Settings
 from . import _format
 from ._api import Task, TaskContext, TaskResult, TaskResultStatus, signals
-from ._records import Record, log
+from ._records import Record, Records, log
 from ._task import Options
-
-if TYPE_CHECKING:
-    from ._project import Project
 
 _result: ContextVar[TaskResult[Any]] = ContextVar("restante_django_result")
 
 
-def around(project: Project, run: TaskRun) -> Iterator[None]:
+class _Project(Protocol):
+    """What an attempt needs from the project whose task it runs."""
+
+    alias: str
+    sender: type
+    records: Records | None
+
+    def find(self, name: str, /) -> Task[..., Any] | None: ...
+
+    def options_of(self, task: Task[..., Any]) -> Options: ...
+
+    def write(self, record: Record) -> None: ...
+
+
+def around(project: _Project, run: TaskRun) -> Iterator[None]:
     """The outermost hook, so that records and signals include what the application's hooks do to an attempt.
 
     It treats connections as Django does around a request.
@@ -60,7 +71,7 @@ def _discard_connections() -> None:
             del db.connections[connection.alias]
 
 
-def _track(project: Project, task: Task[..., Any], run: TaskRun) -> Iterator[None]:
+def _track(project: _Project, task: Task[..., Any], run: TaskRun) -> Iterator[None]:
     job = run.job
     record = _record(task, job, run.arguments)
 
@@ -93,7 +104,7 @@ def _track(project: Project, task: Task[..., Any], run: TaskRun) -> Iterator[Non
 
 
 def _is_last_attempt(job: Job, settings: Settings) -> bool:
-    plan = _current.execution.get().worker.plan
+    plan = _execution.current().worker.plan
     limit = 1 if job.starts_once else settings.max_attempts or plan.max_attempts(job.queue)
     return limit is not None and job.attempt >= limit
 
@@ -154,7 +165,7 @@ def _record(task: Task[..., Any], job: Job, arguments: dict[str, Any]) -> Record
     )
 
 
-def _with_history(project: Project, job: Job, record: Record) -> Record:
+def _with_history(project: _Project, job: Job, record: Record) -> Record:
     """Adds what the earlier attempts of the job have recorded."""
     if job.delivery_count > 1 and project.records:
         with suppress(RestanteError, ValueError):

@@ -18,7 +18,7 @@ from typing import Any, cast
 from .._errors import RestanteError
 from .._polling import wait
 from . import _process, _subprocesses
-from ._hooks import log
+from ._log import log
 from ._plan import Plan
 from ._supervised import Command, Status, Supervised
 from ._worker import CLOSE_SECONDS

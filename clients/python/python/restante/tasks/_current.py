@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import time
+from concurrent.futures import Future
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from .. import _handling, _native
 from .._async.job import Job as AsyncJob
@@ -11,10 +13,47 @@ from .._local_job import LocalDelivery
 from .._sync.job import Job
 from .._types import Duration, Interruption
 
-if TYPE_CHECKING:
-    from ._execution import Execution
 
-execution: ContextVar[Execution] = ContextVar("restante_execution")
+class RunningJob:
+    """Where the code of a job runs and what it has started, which the worker needs in order to stop it.
+
+    Attributes:
+        worker_owner: Identifies the job's worker in the environment of its subprocesses.
+        thread: The id of the thread that calls the function, or `None` once its coroutine is on the event loop.
+        greenlet: The greenlet that replaces that thread under gevent or eventlet, or `None`.
+        is_in_function: Whether `TaskInterrupted` may be raised on that thread.
+        has_noticed: Whether the task has seen its job's interruption, and so ends by itself.
+        has_ended: Whether the function of an interrupted job has ended.
+        thread_calls: What an async task has passed to `asyncio.to_thread`.
+        forks: The pids of what the task has started with `multiprocessing`.
+    """
+
+    # Few jobs change these, so they are not initialized for each.
+    is_in_function = has_noticed = has_ended = False
+    thread_calls: tuple[Future[Any], ...] = ()
+    forks: tuple[int, ...] = ()
+
+    def __init__(
+        self, worker_owner: str, job: _native.Delivery, slot: _native.Slot, thread: int, greenlet: Any
+    ) -> None:
+        self.worker_owner = worker_owner
+        self.job = job
+        self.slot = slot
+        self.thread: int | None = thread
+        self.greenlet = greenlet
+        self.name = job.header("task")
+        self.started = time.monotonic()
+
+    def __str__(self) -> str:
+        return f"task {self.name} (job {self.job.id} of queue {self.job.queue})"
+
+    @property
+    def owner(self) -> str:
+        """Identifies this attempt in the environment of its subprocesses."""
+        return f"{self.worker_owner}/{id(self):x}-{int(self.started * 1e6):x}"
+
+
+execution: ContextVar[RunningJob] = ContextVar("restante_execution")
 
 
 def _notice(interruption: Interruption | None) -> Interruption | None:

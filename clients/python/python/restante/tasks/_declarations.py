@@ -9,7 +9,7 @@ import os
 import threading
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .. import _arguments
 from .._errors import (
@@ -23,12 +23,9 @@ from .._errors import (
 )
 from .._sync.base import Handle
 from .._sync.schedule import definition
-from .._types import QueueOptions
-
-if TYPE_CHECKING:
-    from ._registry import Tasks
-
-log = logging.getLogger("restante.tasks")
+from ._application import Application
+from ._log import log
+from ._sender import QUEUE_DEFAULTS
 
 CHECK_SECONDS = 10.0
 _ANNOUNCED_QUEUES_MAX = 32
@@ -48,9 +45,9 @@ def name_option(option: str, value: str | None) -> str | None:
 class Declarations(Handle):
     """Makes the declaration of one worker process, and repeats it from a thread if its release takes effect again."""
 
-    def __init__(self, tasks: Tasks, served: Iterable[str], defaults: QueueOptions) -> None:
+    def __init__(self, tasks: Application, served: Iterable[str]) -> None:
         super().__init__(tasks._connection)
-        self._tasks, self._defaults = tasks, defaults
+        self._tasks = tasks
         self._settings, self._schedules = dict(tasks._given_settings), dict(tasks._schedules)
         own = {*self._settings, *(call.queue for call, _ in self._schedules.values())}
         own |= {task.queue for task in tasks._implemented.values()}
@@ -115,7 +112,7 @@ class Declarations(Handle):
 
     def _declare(self) -> None:
         self._is_complete = self._tasks._is_complete
-        defaults = self._defaults if self._is_complete and self._tasks.application else None
+        defaults = QUEUE_DEFAULTS if self._is_complete and self._tasks.application else None
         for queue in self._queues if defaults else self._settings:
             # `Enqueuer.declare` has logged that this user cannot manage the queue.
             with suppress(PermissionDeniedError):

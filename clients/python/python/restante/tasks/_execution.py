@@ -7,9 +7,8 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
 from types import CoroutineType, TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import Any, cast
 
 from .. import _handling, _native, _polling
 from .._async import running
@@ -18,15 +17,16 @@ from .._errors import Decline, LeaseEndedError, Postpone, RestanteError, Retry, 
 from .._sync.job import Job
 from . import _current, _hooks, _spans
 from ._flows import Runnable
-from ._hooks import FAILURES, Outcome, TaskRun, log
+from ._hooks import TaskRun
 from ._inputs import step_arguments
-from ._loop import drive
+from ._log import log
+from ._loop import EventLoop, drive
+from ._outcome import FAILURES, Outcome
+from ._plan import Plan
+from ._stopping import Stop
 from ._task import AsyncTask
 
-if TYPE_CHECKING:
-    from ._stopping import Stop
-    from ._worker import Worker
-
+_LOGGED_DECLINES_MAX = 1000
 _reporting = threading.Lock()
 
 
@@ -36,42 +36,46 @@ def _skip_worker_frames(traceback: TracebackType | None) -> TracebackType | None
     return traceback
 
 
-class Execution:
+class WorkerState:
+    """What the executions of one worker share.
+
+    Attributes:
+        owner: Identifies the worker in the environment of its subprocesses.
+        jobs: How many jobs it has started and not declined.
+    """
+
+    def __init__(self, plan: Plan, owner: str) -> None:
+        self.plan = plan
+        self.owner = owner
+        self.loop = EventLoop()
+        self.jobs = 0
+        self._declines: set[str] = set()
+
+    def is_new_decline(self, reason: str) -> bool:
+        """A deploy can decline thousands of jobs for one reason, which is worth one warning."""
+        if is_new := reason not in self._declines and len(self._declines) < _LOGGED_DECLINES_MAX:
+            self._declines.add(reason)
+        return is_new
+
+
+class Execution(_current.RunningJob):
     """Lives from the start of a job until its code has ended. Its methods run in `context`.
 
     Attributes:
-        thread: The id of the thread that calls the function, or `None` once its coroutine is on the event loop.
-        greenlet: The greenlet that replaces that thread under gevent or eventlet, or `None`.
-        is_in_function: Whether `TaskInterrupted` may be raised on that thread.
-        has_noticed: Whether the task has seen its job's interruption, and so ends by itself.
-        has_ended: Whether the function of an interrupted job has ended.
-        thread_calls: What an async task has passed to `asyncio.to_thread`.
-        forks: The pids of what the task has started with `multiprocessing`.
         stop: Set once the worker has begun to stop the job.
     """
 
     # Few jobs change these, so they are not initialized for each.
-    is_in_function = has_noticed = has_ended = was_interrupted = _is_reported = _is_permanent = False
-    thread_calls: tuple[Future[Any], ...] = ()
-    forks: tuple[int, ...] = ()
+    was_interrupted = _is_reported = _is_permanent = False
     stop: Stop | None = None
     _run: TaskRun | None = None
 
-    def __init__(self, worker: Worker, job: _native.Delivery, slot: _native.Slot, thread: int, greenlet: Any) -> None:
-        self.worker, self.job, self.slot = worker, job, slot
-        self.thread: int | None = thread
-        self.greenlet = greenlet
-        self.name = job.header("task")
-        self.started = time.monotonic()
+    def __init__(
+        self, worker: WorkerState, job: _native.Delivery, slot: _native.Slot, thread: int, greenlet: Any
+    ) -> None:
+        super().__init__(worker.owner, job, slot, thread, greenlet)
+        self.worker = worker
         self.context = contextvars.Context()
-
-    def __str__(self) -> str:
-        return f"task {self.name} (job {self.job.id} of queue {self.job.queue})"
-
-    @property
-    def owner(self) -> str:
-        """Identifies this attempt in the environment of its subprocesses."""
-        return f"{self.worker.owner}/{id(self):x}-{int(self.started * 1e6):x}"
 
     def start(self) -> Coroutine[Any, Any, object] | None:
         """Calls the function. If that returns a coroutine, the caller passes it to `complete` on the event loop."""
@@ -294,3 +298,14 @@ class Execution:
         except LeaseEndedError:
             # The task has settled the job itself.
             pass
+
+
+def current() -> Execution:
+    """Returns the execution of the running task. Raises `LookupError` outside one."""
+    return cast(Execution, _current.execution.get())
+
+
+def on_soft_limit_signal(number: int, frame: object) -> None:
+    execution = _current.execution.get(None)
+    if isinstance(execution, Execution) and execution.is_in_function and execution.stop:
+        raise TaskInterrupted

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from .. import _arguments, _native
 from .._errors import invalid
@@ -18,15 +18,13 @@ from .._flow_format import Input, step_payload
 from .._jobs import OnFailure
 from . import _options, _spans
 from ._options import FlowOptions
-
-if TYPE_CHECKING:
-    from ._task import Call
+from ._prepared import PreparedCall
 
 _NOT_IN_FLOWS = frozenset({"unique", "debounce", "depends_on", "idempotency_key"})
 
 
 class TaskStage(NamedTuple):
-    call: Call[Any]
+    call: PreparedCall
     into: str | None
     """The parameter that takes the previous stage's result."""
 
@@ -46,7 +44,7 @@ class Node:
 
     queue: str
     options: dict[str, Any]
-    call: Call[Any] | None = None
+    call: PreparedCall | None = None
     awaits: Sequence[Node] = ()
     depends_on: Node | None = None
     dependent: Node | None = None

@@ -14,9 +14,7 @@ from ._flow_plan import FlowPlan, GroupStage, Stage
 from ._handle import FlowHandle
 from ._options import FlowOptions
 from ._results import Results
-
-if TYPE_CHECKING:
-    from ._registry import Tasks
+from ._sender import Sender
 
 In = TypeVar("In", contravariant=True)
 R = TypeVar("R", covariant=True)
@@ -31,10 +29,10 @@ class Step(Generic[In, R]):
 
     __slots__ = ("_stages", "_tasks")
 
-    def __init__(self, tasks: Tasks, stages: Sequence[Stage]) -> None:
+    def __init__(self, tasks: Sender, stages: Sequence[Stage]) -> None:
         self._tasks, self._stages = tasks, stages
 
-    def _parts(self) -> tuple[Tasks, Sequence[Stage]]:
+    def _parts(self) -> tuple[Sender, Sequence[Stage]]:
         return self._tasks, self._stages
 
     @overload
@@ -131,7 +129,7 @@ def _stages_of(argument: str, step: object) -> Sequence[Stage]:
     return step._parts()[1]
 
 
-class Flows:
+class Flows(Sender):
     """The methods of `Tasks` that build flows."""
 
     @overload
@@ -159,7 +157,7 @@ class Flows:
         if on_failure is not None:
             _native.Message(b"", {"on_failure": on_failure})
         stage = GroupStage([_stages_of("members", member) for member in members], queue, on_failure)
-        return (Flow if all(isinstance(it, Runnable) for it in members) else Step)(cast("Tasks", self), [stage])
+        return (Flow if all(isinstance(it, Runnable) for it in members) else Step)(self, [stage])
 
     @overload
     def chord(self, members: Iterable[Runnable[T]], callback: Step[list[T], S]) -> Flow[S]: ...
@@ -183,4 +181,4 @@ class Flows:
         """Returns a **chain**, which is `first.then(b).then(c)`. That form keeps its types beyond four steps."""
         if not isinstance(first, Runnable):
             raise TypeError(f"argument 'first': expected task.prepare(...) or a flow, not {type(first).__name__}")
-        return Flow(cast("Tasks", self), [stage for step in (first, *steps) for stage in _stages_of("steps", step)])
+        return Flow(self, [stage for step in (first, *steps) for stage in _stages_of("steps", step)])

@@ -18,7 +18,7 @@ from .._sync.job import JobHandle
 from .._types import Duration, JobInfo
 from . import _current
 from ._codec import Codec
-from ._hooks import log
+from ._log import log
 from ._results import Results, StoredResults
 
 R = TypeVar("R", covariant=True)

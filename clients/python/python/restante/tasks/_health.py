@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler
 
 from .._errors import invalid
-from ._hooks import log
+from ._log import log
 
 _REQUEST_SECONDS = 5
 

@@ -5,19 +5,18 @@ from __future__ import annotations
 import difflib
 import time
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .. import _arguments, _handling, _native
 from .._errors import Decline, RestanteError, invalid
 from . import _build, _health, _options
+from ._application import Application
 from ._codec import check_object
-from ._hooks import Hook, log
+from ._hooks import Hook
+from ._log import log
 from ._options import TaskWorkerOptions
 from ._settings import MAX_ATTEMPTS_DEFAULT
 from ._task import Implemented
-
-if TYPE_CHECKING:
-    from ._registry import Tasks
 
 CONCURRENCY_DEFAULT = 8
 # Kubernetes and ECS kill a process 30 s after SIGTERM.
@@ -31,7 +30,7 @@ _POLICY_SECONDS = 10.0
 class Plan:
     """The checked arguments of a worker. Each of its processes makes a `Worker` of them."""
 
-    def __init__(self, tasks: Tasks, queues: Iterable[str] | None, options: TaskWorkerOptions) -> None:
+    def __init__(self, tasks: Application, queues: Iterable[str] | None, options: TaskWorkerOptions) -> None:
         _options.check_names(options, TaskWorkerOptions)
         given = _arguments.without_none(options)
         registered = [task.queue for task in tasks._implemented.values()]

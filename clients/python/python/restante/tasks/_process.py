@@ -15,7 +15,7 @@ from typing import NoReturn
 
 from .. import _background
 from . import _health, _spans, _subprocesses
-from ._hooks import log
+from ._log import log
 from ._plan import Plan
 from ._worker import Worker
 

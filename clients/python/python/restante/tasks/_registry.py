@@ -2,41 +2,31 @@
 
 from __future__ import annotations
 
-import inspect
 import re
-import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
-from datetime import timedelta, tzinfo
-from pathlib import Path
+from datetime import tzinfo
 from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from .. import _arguments, _native
 from .._async import client as async_client
-from .._async import enqueuing as async_enqueuing
-from .._async import flow_sending as async_flow_sending
-from .._errors import InvalidArgumentError, invalid
+from .._errors import invalid
 from .._jobs import JobReference
-from .._sync import enqueuing, flow_sending
 from .._sync.client import Client, connect
 from .._sync.queue import Queue
 from .._types import Duration, MissedPolicy, OverlapPolicy, QueueOptions
 from . import _options, _process, _spans, _supervisor
-from ._codec import Codec
-from ._declarations import Declarations, name_option
-from ._flow_plan import FlowPlan
-from ._flows import Flows, Runnable
+from ._application import Application, checked_name
+from ._declarations import name_option
+from ._flows import Runnable
 from ._handle import FlowHandle, TaskHandle
-from ._hooks import Hooks
-from ._options import DEFAULT_QUEUE, TaskDefinition, TaskWorkerOptions, UniqueTaskOptions
+from ._options import DEFAULT_QUEUE, TaskDefinition, TaskWorkerOptions
 from ._plan import Plan
-from ._settings import Settings
-from ._task import AsyncTask, Call, Implemented, SyncTask, Task, Transactions
+from ._sender import QUEUE_DEFAULTS
+from ._task import AsyncTask, Call, SyncTask, Task, Transactions
 
 P = ParamSpec("P")
 R = TypeVar("R")
-
-_QUEUE_DEFAULTS: QueueOptions = {"result_ttl": timedelta(hours=1)}
 
 
 class _Decorator(Protocol):
@@ -50,24 +40,7 @@ class _Decorator(Protocol):
     def __call__(self, function: Callable[P, R], /) -> SyncTask[P, R]: ...
 
 
-def _default_name(function: Callable[..., Any]) -> str:
-    if not hasattr(function, "__qualname__"):
-        raise TypeError(f"{function!r} has no name; pass one as name=")
-    module = function.__module__
-    if module == "__main__":
-        # A script's tasks get the names that they have when a worker imports the script.
-        main = sys.modules[module]
-        module = main.__spec__.name if main.__spec__ else Path(getattr(main, "__file__", module)).stem
-    return f"{module}.{function.__qualname__}"
-
-
-def _checked_name(name: str) -> str:
-    if not _arguments.text("name", name):
-        raise invalid("argument 'name' is empty")
-    return name
-
-
-class Tasks(Hooks, Flows):
+class Tasks(Application):
     """An application's tasks, with the settings of their queues and their schedules.
 
     Creating it and declaring things on it does not contact the cluster, so do that at module level. It serves threads
@@ -95,22 +68,13 @@ class Tasks(Hooks, Flows):
     ) -> None:
         if not isinstance(client, Client | async_client.Client | None):
             raise TypeError(f"argument 'client': expected the result of restante.connect, not {type(client).__name__}")
-        super().__init__()
         if not isinstance(complete, bool):
             raise TypeError(f"argument 'complete': expected a bool, not {type(complete).__name__}")
-        self.application, self.release = name_option("application", application), name_option("release", release)
-        self._is_complete = complete
-        self._connection = (client or connect())._connection
-        self.client = client if isinstance(client, Client) else Client(self._connection)
-        self._implemented: dict[str, Implemented[..., Any]] = {}
-        self._codecs: dict[str, Codec] = {}
-        self._schedules: dict[str, tuple[Call[Any], dict[str, Any]]] = {}
-        self._settings: dict[str, QueueOptions] = {}
-        self._given_settings: dict[str, QueueOptions] = {}
-        self._named_queues: set[str] = set()
-        self._declared = self._connection.declarations()
-        shared = self._connection, self._settings, _QUEUE_DEFAULTS, self._declared
-        self._enqueuer, self._async_enqueuer = enqueuing.Enqueuer(*shared), async_enqueuing.Enqueuer(*shared)
+        application = name_option("application", application)
+        release = name_option("release", release)
+        if not isinstance(client, Client):
+            client = Client((client or connect())._connection)
+        super().__init__(client, application, release, complete)
 
     @overload
     def task(self, function: Callable[P, Coroutine[Any, Any, Runnable[R]]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
@@ -162,33 +126,6 @@ class Tasks(Hooks, Flows):
 
         return register if function is None else register(function)
 
-    def _implement(
-        self,
-        function: Callable[..., Any],
-        name: str | None,
-        queue: str = DEFAULT_QUEUE,
-        **settings: Unpack[TaskDefinition],
-    ) -> Implemented[..., Any]:
-        if not callable(function):
-            raise TypeError(f"a task is a function, not a {type(function).__name__}; pass options by keyword")
-        name = _default_name(function) if name is None else _checked_name(name)
-        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-            raise TypeError(f"task {name} is a generator; return a list instead")
-        kind = AsyncTask if inspect.iscoroutinefunction(function) else SyncTask
-        unique = {key: it for key, it in settings.items() if key in UniqueTaskOptions.__annotations__}
-        of_worker = Settings(name, {key: it for key, it in settings.items() if key not in unique})
-        task: Implemented[..., Any] = kind(self, name, queue, function, of_worker)
-        try:
-            task._configure({"queue": queue, **unique})
-        except (TypeError, InvalidArgumentError) as error:
-            error.args = (f"task {name}: {error}",)
-            raise
-        return task
-
-    def _build_parts(self) -> Iterable[object]:
-        """Texts that differ if a `lookup` can run other jobs. A function stands for its source file."""
-        return ()
-
     def _declaring_handle(self, name: str) -> Queue:
         queue = self.client.queue(name)
         queue._tasks = self
@@ -208,7 +145,7 @@ class Tasks(Hooks, Flows):
             signature: A function whose parameters and annotations describe the task. It is never called. Without it,
                 the task takes any named arguments, and its result is plain JSON.
         """
-        task: Task[..., Any] = Task(self, _checked_name(name), queue, signature)
+        task: Task[..., Any] = Task(self, checked_name(name), queue, signature)
         if signature:
             self._codecs.setdefault(name, task._codec)
         self._named_queues.add(queue)
@@ -226,7 +163,7 @@ class Tasks(Hooks, Flows):
         """
         _native.check_queue(name, settings)
         if settings:
-            self._settings[name] = {**self._settings.get(name, _QUEUE_DEFAULTS), **settings}
+            self._settings[name] = {**self._settings.get(name, QUEUE_DEFAULTS), **settings}
             self._given_settings[name] = {**self._given_settings.get(name, {}), **settings}
             self._declared.discard(name)
         return self._declaring_handle(name)
@@ -255,7 +192,7 @@ class Tasks(Hooks, Flows):
             name: Identifies the schedule in the cluster.
             call: The result of `Task.prepare`, or a task that needs no arguments.
         """
-        if _checked_name(name) in self._schedules:
+        if checked_name(name) in self._schedules:
             raise invalid(f"there is already a schedule named {name}")
         call = call.prepare() if isinstance(call, Task) else call
         if not isinstance(call, Call):
@@ -287,16 +224,6 @@ class Tasks(Hooks, Flows):
         if not (parts := re.fullmatch(r"(.+):([0-9]{1,20})", id)):
             raise invalid(f"argument 'id': expected QUEUE:ID, not {id[:200]!r}")
         return FlowHandle(self._connection, self._codecs, (parts[1], int(parts[2])))
-
-    def _send_flow(self, plan: FlowPlan, handle: FlowHandle[Any]) -> None:
-        with plan.encoded():
-            flow_sending.send_flow(self._enqueuer, plan.rounds)
-        handle._last = plan.last.queue, plan.last.id
-
-    async def _asend_flow(self, plan: FlowPlan, handle: FlowHandle[Any]) -> None:
-        with plan.encoded():
-            await async_flow_sending.send_flow(self._async_enqueuer, plan.rounds)
-        handle._last = plan.last.queue, plan.last.id
 
     def enqueue_many(self, calls: Iterable[Call[R]]) -> list[TaskHandle[R]]:
         """Enqueues many calls at once, and waits until all are durable. The jobs of each queue keep their order.
@@ -375,9 +302,6 @@ class Tasks(Hooks, Flows):
         """
         with _process.in_background(Plan(self, queues, options)):
             yield
-
-    def _declare_all(self, queues: Iterable[str]) -> Declarations:
-        return Declarations(self, queues, _QUEUE_DEFAULTS)
 
 
 def _transactions_of(calls: list[Call[R]]) -> Transactions | None:

@@ -11,7 +11,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 
-from ._hooks import log
+from ._log import log
 from ._process import STOP_SIGNALS, handling
 
 # Has the reloader's pid in the worker that it starts.

@@ -6,14 +6,11 @@ import ctypes
 import os
 import signal
 import threading
-from typing import TYPE_CHECKING
 
 from .._errors import TaskInterrupted
-from . import _current, _greenlets, _subprocesses
+from . import _greenlets, _subprocesses
+from ._current import RunningJob
 from ._subprocesses import Process
-
-if TYPE_CHECKING:
-    from ._execution import Execution
 
 # Raises `TaskInterrupted` on the main thread, where it also ends a sleep or a blocking read. Debuggers, profilers and
 # timeout libraries use SIGUSR1, SIGUSR2 and SIGALRM.
@@ -22,12 +19,6 @@ SOFT_LIMIT_SIGNAL = signal.SIGURG
 _NOTICE_SECONDS = 0.25
 # A task has this long to end after its subprocesses were killed.
 _AFTER_KILL_SECONDS = 1.0
-
-
-def on_soft_limit_signal(number: int, frame: object) -> None:
-    execution = _current.execution.get(None)
-    if execution and execution.is_in_function and execution.stop:
-        raise TaskInterrupted
 
 
 class Stop:
@@ -46,7 +37,7 @@ class Stop:
         self._has_raised = False
         self._raising = threading.Lock()
 
-    def advance(self, execution: Execution, table: list[Process], kill_after: float, is_alone: bool) -> bool:
+    def advance(self, execution: RunningJob, table: list[Process], kill_after: float, is_alone: bool) -> bool:
         """Takes the steps that are due, and returns whether the job has subprocesses left.
 
         Args:
@@ -70,7 +61,7 @@ class Stop:
         self.is_hung |= overdue >= kill_after + (_AFTER_KILL_SECONDS if self.signalled else 0)
         return bool(left)
 
-    def _raise(self, execution: Execution) -> None:
+    def _raise(self, execution: RunningJob) -> None:
         if self._has_raised or execution.has_noticed:
             return
         with self._raising:
@@ -92,15 +83,16 @@ class Stop:
         (lambda: None)()
 
 
-def _raise_in_greenlet(execution: Execution) -> None:
+def _raise_in_greenlet(execution: RunningJob) -> None:
     # The function may have returned since this call was scheduled.
     if execution.is_in_function:
         execution.greenlet.throw(TaskInterrupted)
 
 
-def _unattributed(execution: Execution, table: list[Process]) -> set[int]:
+def _unattributed(execution: RunningJob, table: list[Process]) -> set[int]:
     """The subprocesses that have started during a job and name no job, as those of `os.system` or `os.fork`."""
-    this, worker = os.getpid(), execution.worker.owner
+    this = os.getpid()
+    worker = execution.worker_owner
     pids = {it.pid for it in table}
 
     def is_root(it: Process) -> bool:

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from . import _current
-from ._hooks import log
+from ._log import log
 
 OWNER_VARIABLE = "RESTANTE_PROCESS_OWNER"
 _OWNER = re.compile(rb"(?:^|[\0 ])%s=([\w/-]+)" % OWNER_VARIABLE.encode())

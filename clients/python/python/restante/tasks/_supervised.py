@@ -14,8 +14,8 @@ from typing import Literal, NamedTuple, TypeAlias
 
 from .. import _background
 from .._errors import RestanteError
-from . import _process, _stopping, _subprocesses
-from ._hooks import log
+from . import _execution, _process, _stopping, _subprocesses
+from ._log import log
 from ._plan import Plan
 from ._process import STOP_SIGNALS
 from ._worker import TICK_SECONDS, Worker
@@ -98,7 +98,7 @@ class Supervised:
             worker.start()
             return self._watch()
         # Only on the main thread does the soft limit end a sleep or a blocking read.
-        signal.signal(_stopping.SOFT_LIMIT_SIGNAL, _stopping.on_soft_limit_signal)
+        signal.signal(_stopping.SOFT_LIMIT_SIGNAL, _execution.on_soft_limit_signal)
         watcher = threading.Thread(target=self._watch, name="restante-worker-watch", daemon=True)
         watcher.start()
         worker.serve()

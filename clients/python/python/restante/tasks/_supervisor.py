@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from . import _health, _process, _subprocesses
 from ._child import Child
-from ._hooks import log
+from ._log import log
 from ._plan import Plan
 from ._process import BRIEF_EXIT_SECONDS, STOP_SIGNALS, StopRequests, handling
 from ._subprocesses import Process

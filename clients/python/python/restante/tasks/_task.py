@@ -7,7 +7,7 @@ import functools
 import hashlib
 import json
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack, cast
+from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack, cast
 
 from .. import _native
 from .._errors import LimitExceededError, OutcomeUnknownError, RejectedError, invalid
@@ -23,10 +23,8 @@ from ._flow_plan import Stage, TaskStage
 from ._flows import Runnable, Step
 from ._handle import TaskHandle
 from ._options import TaskOptions, check_names, merge, take_unique_on
+from ._sender import Sender
 from ._settings import Settings
-
-if TYPE_CHECKING:
-    from ._registry import Tasks
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -44,7 +42,7 @@ def _key_text(value: object) -> str:
 class _QueueOfTasks(Address):
     """The address of a queue that is declared before something is sent to it."""
 
-    def __init__(self, name: str, tasks: Tasks) -> None:
+    def __init__(self, name: str, tasks: Sender) -> None:
         super().__init__("queue", name)
         object.__setattr__(self, "_tasks", tasks)
 
@@ -83,7 +81,7 @@ class Task(Generic[P, R]):
     # The transactions of a framework, for whose commit the task's calls wait.
     _transactions: Transactions | None = None
 
-    def __init__(self, tasks: Tasks, name: str, queue: str, signature: Callable[..., Any] | None) -> None:
+    def __init__(self, tasks: Sender, name: str, queue: str, signature: Callable[..., Any] | None) -> None:
         self.name = name
         self._tasks = tasks
         self._codec = Codec(name, signature)
@@ -186,7 +184,7 @@ class Implemented(Task[P, R]):
         settings: How its jobs are run and retried.
     """
 
-    def __init__(self, tasks: Tasks, name: str, queue: str, function: Callable[..., Any], settings: Settings) -> None:
+    def __init__(self, tasks: Sender, name: str, queue: str, function: Callable[..., Any], settings: Settings) -> None:
         functools.update_wrapper(cast(Any, self), function, updated=())
         super().__init__(tasks, name, queue, function)
         self.function = function
@@ -234,7 +232,7 @@ class Call(Runnable[R]):
     def __repr__(self) -> str:
         return f"<Call of {self.task.name!r}>"
 
-    def _parts(self) -> tuple[Tasks, Sequence[Stage]]:
+    def _parts(self) -> tuple[Sender, Sequence[Stage]]:
         return self.task._tasks, [TaskStage(self, None)]
 
     def _with(self, payload: bytes, **options: object) -> Call[R]:

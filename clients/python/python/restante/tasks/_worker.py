@@ -17,9 +17,10 @@ from .. import _arguments, _native
 from .._errors import OutcomeUnknownError, RestanteError, is_temporary, naming
 from .._polling import poller, wait
 from . import _current, _greenlets, _subprocesses
-from ._execution import Execution
-from ._hooks import log
-from ._loop import EventLoop, drive
+from ._declarations import Declarations
+from ._execution import Execution, WorkerState
+from ._log import log
+from ._loop import drive
 from ._plan import Plan
 from ._stopping import Stop
 
@@ -34,26 +35,22 @@ _LISTING_SHARE = 0.2
 _REPORT_SECONDS = 8.0
 # The pause before a step of the start is repeated.
 _RETRY_SECONDS = 1.0
-_LOGGED_DECLINES_MAX = 1000
 _NO_CONTEXT = contextvars.Context()
 
 
-class Worker:
+class Worker(WorkerState):
     """The worker of one process. Call `prepare`, `declare`, `attach`, `start` or `serve`, `wait`, `close` and `finish`.
 
     Attributes:
-        owner: Identifies the worker in the environment of its subprocesses.
         mode: Whether the process is the worker's own, and whether it can be replaced.
-        jobs: How many jobs it has started and not declined.
         was_forced: Whether it has interrupted jobs in order to stop.
         hung: The jobs that have outlasted their interruption by `kill_after`.
     """
 
     def __init__(self, plan: Plan, owner: str, mode: Literal["background", "alone", "supervised"]) -> None:
-        self.plan, self.owner, self.mode = plan, owner, mode
+        super().__init__(plan, owner)
+        self.mode = mode
         self.created = time.monotonic()
-        self.loop = EventLoop()
-        self.jobs = 0
         self.was_forced = False
         self.hung: list[Execution] = []
         self._running: set[Execution] = set()
@@ -70,7 +67,6 @@ class Worker:
         self._native: _native.Worker | None = None
         self._declarations = ExitStack()
         self._is_prepared = False
-        self._declines: set[str] = set()
         self._reports: list[threading.Thread] = []
 
     @property
@@ -96,7 +92,7 @@ class Worker:
     def declare(self, tick: Callable[[], object] = lambda: None) -> bool:
         """Declares the queues and schedules. Returns `False` if it is stopped first. For `tick`, see `wait`."""
         plan = self.plan
-        return self._retry(lambda: self._declarations.callback(plan.tasks._declare_all(plan.queues).close), tick)
+        return self._retry(lambda: self._declarations.callback(Declarations(plan.tasks, plan.queues).close), tick)
 
     def attach(self, tick: Callable[[], object] = lambda: None) -> bool:
         """Begins to consume the queues. Returns `False` if it is stopped first."""
@@ -166,12 +162,6 @@ class Worker:
         if self._native:
             self._native.stop()
 
-    def is_new_decline(self, reason: str) -> bool:
-        """A deploy can decline thousands of jobs for one reason, which is worth one warning."""
-        if is_new := reason not in self._declines and len(self._declines) < _LOGGED_DECLINES_MAX:
-            self._declines.add(reason)
-        return is_new
-
     def wait(self, tick: Callable[[], object] = lambda: None) -> bool:
         """Watches the jobs until the worker has stopped, and returns whether all of them have ended.
 
@@ -230,7 +220,8 @@ class Worker:
 
     def _blocker(self) -> Execution | None:
         context = self.loop.blocker()
-        return context.get(_current.execution) if context else None
+        execution = context.get(_current.execution) if context else None
+        return execution if isinstance(execution, Execution) else None
 
     def _stop_jobs(self, interrupted: list[Execution]) -> None:
         # This precedes the listing, because code that still runs can start a subprocess after it.

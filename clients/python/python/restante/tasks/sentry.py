@@ -23,7 +23,8 @@ except ModuleNotFoundError as error:
 
 from .. import _native
 from . import _spans
-from ._hooks import FAILURES, Outcome, log
+from ._log import log
+from ._outcome import FAILURES, Outcome
 
 __all__ = ["RestanteIntegration"]
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import importlib.metadata
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 try:
     from opentelemetry import context, propagate, trace
@@ -23,9 +23,7 @@ except ModuleNotFoundError as error:
 from .. import _native
 from .._errors import Decline, Postpone
 from . import _spans
-
-if TYPE_CHECKING:
-    from ._task import Call
+from ._prepared import PreparedCall
 
 __all__ = ["instrument", "uninstrument"]
 
@@ -72,7 +70,7 @@ class Spans:
         self._tracer = trace.get_tracer("restante", importlib.metadata.version("restante"), provider)
 
     @contextmanager
-    def send(self, calls: Sequence[Call[Any]]) -> Iterator[tuple[list[_native.Message], Callable[[int], None]]]:
+    def send(self, calls: Sequence[PreparedCall]) -> Iterator[tuple[list[_native.Message], Callable[[int], None]]]:
         """Yields the calls' messages with the span's context, and a function that records the id of a single job."""
         queue = _only({call.queue for call in calls})
         attributes = _attributes("send", queue, _only({call.task.name for call in calls}))
