@@ -1,10 +1,10 @@
-// Runs a task with the npm package against the server whose path is the argument.
+// Runs a task with the npm package against the server that RESTANTE names.
 import assert from "node:assert";
-import { spawn } from "node:child_process";
 import { connect, Tasks } from "restante";
+import { Cluster } from "../../tests/harness/harness.mjs";
 
-process.env.RESTANTE_SERVERS = "127.0.0.1:18080";
-const server = spawn(process.argv[2], ["serve", "--listen", process.env.RESTANTE_SERVERS], { stdio: "ignore" });
+const cluster = await new Cluster({ names: ["a"] }).start();
+process.env.RESTANTE_SERVERS = cluster.servers.join();
 try {
   const client = connect();
   const tasks = new Tasks(client);
@@ -14,5 +14,5 @@ try {
   await client.close();
   console.log("the npm package ran a task");
 } finally {
-  server.kill();
+  await cluster.close();
 }

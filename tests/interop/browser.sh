@@ -3,5 +3,5 @@ source "$(dirname "${BASH_SOURCE[0]}")/lib.bash"
 need_chromium
 need_program python3
 need_node playwright-core@1.66.1
-cp tests/interop/browser/pages.test.mjs "$work"
-PORTS=$(free_ports 4) RESTANTE_DATA=$work/data node --test-reporter spec "$work/pages.test.mjs"
+cp --parents tests/harness/harness.mjs tests/interop/browser/pages.test.mjs "$work"
+RESTANTE_DATA=$work/data node --test-reporter spec "$work/tests/interop/browser/pages.test.mjs"

@@ -12,6 +12,5 @@ sed -i -e 's/^tls-cert/peer-cert/; s/^tls-key/peer-key/; /^client-ca/d' \
 servers=127.0.0.2:$a,127.0.0.2:$b,127.0.0.2:$c
 start_proxy haproxy "$servers"
 
-cp tests/interop/console/*.mjs "$work"
-SERVERS=$servers WORK=$work NODE_EXTRA_CA_CERTS=$PROXY_CA node --test-reporter spec "$work/console.test.mjs" ||
-    fail "$(tail -n 20 "$work"/?.log)"
+cp --parents tests/harness/harness.mjs tests/interop/console/*.mjs "$work"
+SERVERS=$servers WORK=$work NODE_EXTRA_CA_CERTS=$PROXY_CA node --test-reporter spec "$work/tests/interop/console/console.test.mjs"

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 // The package does not export these modules.
-const load = (name: string) => import(new URL(`../../dist/esm/worker/${name}.js`, import.meta.url).href);
+const load = (name: string) => import(new URL(`../dist/esm/worker/${name}.js`, import.meta.url).href);
 const { Lane, Scheduler }: typeof import("../dist/esm/worker/scheduler.js") = await load("scheduler");
 const { Leases }: typeof import("../dist/esm/worker/leases.js") = await load("leases");
 

@@ -1,14 +1,12 @@
 // Starts what the comment at the top of each example says, with other ports, and uses the pages as a person would.
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
-import { once } from "node:events";
 import { readFileSync, readdirSync } from "node:fs";
 import { after, before, test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { chromium } from "playwright-core";
+import { Cluster, Program, TIMEOUT_MS, freePort, until } from "../../harness/harness.mjs";
 
-const TIMEOUT_MS = 60_000;
-const [pagePort, ...ports] = process.env.PORTS.split(",");
+const pagePort = await freePort();
+const ports = await Promise.all([freePort(), freePort(), freePort()]);
 const servers = ports.map((port) => `127.0.0.1:${port}`);
 const started = [];
 let browser;
@@ -18,24 +16,20 @@ function instructions(name) {
   return { commands: [...top.matchAll(/^ {4}(.+) &$/gm)].map((match) => match[1]), url: top.match(/open (http\S+)/)[1] };
 }
 
-async function untilReachable(url) {
-  for (const deadline = Date.now() + TIMEOUT_MS; !(await fetch(url).then((response) => response.ok, () => false)); await sleep(100)) {
-    assert.ok(Date.now() < deadline, `${url} is not reachable`);
-  }
-}
-
 before(async () => {
   const { commands, url } = instructions("chat.html");
   assert.deepEqual(instructions("job_queue.html").commands, commands);
-  const env = { ...process.env, RESTANTE_PORTS: ports.join(",") };
-  for (const command of commands) started.push(spawn("sh", ["-c", `exec env ${command}`], { env, stdio: "ignore" }));
-  await Promise.all([url, ...servers.map((server) => `http://${server}/health/ready`)].map(untilReachable));
+  // On SIGTERM, `restante cluster` also stops its servers.
+  const options = { env: { RESTANTE_PORTS: ports.join(",") }, stopSignal: "SIGTERM" };
+  for (const command of commands) started.push(new Program(command, ["sh", "-c", `exec env ${command}`], options).start());
+  await until(() => fetch(url).then((response) => response.ok, () => false), { describe: () => url });
+  await new Cluster({ servers }).untilReady();
   browser = await chromium.launch({ executablePath: process.env.CHROMIUM });
 });
 
 after(async () => {
   await browser?.close();
-  await Promise.all(started.map((child) => child.kill() && once(child, "exit")));
+  await Promise.all(started.map((program) => program.stop()));
 });
 
 async function open(url) {
@@ -58,7 +52,7 @@ async function lines(page, count) {
 
 /** Kills the server of this test's cluster that listens on `address`. */
 function kill(address) {
-  const tasks = `/proc/${started[0].pid}/task`;
+  const tasks = `/proc/${started[0].child.pid}/task`;
   const children = readdirSync(tasks).flatMap((task) => readFileSync(`${tasks}/${task}/children`, "utf8").match(/\d+/g) ?? []);
   process.kill(Number(children.find((child) => readFileSync(`/proc/${child}/cmdline`, "utf8").includes(`--listen\0${address}\0`))), "SIGKILL");
 }

@@ -3,19 +3,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, afterEach, before, test } from "node:test";
 import mqtt from "mqtt";
-import {
-  BASE,
-  TOKEN,
-  Window,
-  api,
-  call,
-  eventually,
-  killServer,
-  runningServers,
-  start,
-  startServer,
-  stop,
-} from "./support.mjs";
+import { BASE, TOKEN, Window, api, call, cluster, eventually, start, stop } from "./support.mjs";
 
 const PASSWORD = "correct hörse";
 const HOSTILE = `<img src=x onerror=alert(1)> a/b?c#d%e ${"w".repeat(120)}`;
@@ -458,7 +446,7 @@ test("quotas are changed, and another namespace is selected", async () => {
 
 test("MQTT sessions and retained messages are browsed and deleted", async () => {
   const options = { clientId: "lamp", clean: false, username: "admin", password: TOKEN };
-  const lamp = await mqtt.connectAsync(`mqtt://${process.env.SERVERS.split(",")[0]}`, options);
+  const lamp = await mqtt.connectAsync(`mqtt://${cluster.servers[0]}`, options);
   for (const topic of ["home/hall/lamp", "home/hall/door", "home/v1.2", HOSTILE.replace("#", "")])
     await lamp.publishAsync(topic, "on", { qos: 1, retain: true });
   await lamp.subscribeAsync("commands/#", { qos: 1 });
@@ -580,7 +568,7 @@ test("the console reports the leader's death and keeps working, and explains a l
   await admin.see("Cluster healthy", verdict());
   let leader;
   await eventually(async () => Boolean(({ leader } = await api("GET", "cluster")).leader), true);
-  await killServer(leader);
+  await cluster.kill(leader);
   await admin.see("Cluster degraded", verdict());
   await admin.see(`${leader} is unreachable`, verdict());
   await admin.see(`restante server remove ${leader}`, verdict());
@@ -592,11 +580,11 @@ test("the console reports the leader's death and keeps working, and explains a l
   await admin.messages(["number 1", "once", "after the failover"]);
 
   // Without a leader the identity cannot be read, but a page that is loaded now must still say what is wrong.
-  const [second] = runningServers();
-  await killServer(second);
+  const [second] = cluster.running;
+  await cluster.kill(second);
   await admin.see("Not updated since", page.getByRole("alert"));
   await admin.load(BASE, verdict().getByText("Cluster unavailable"));
-  [leader, second].forEach(startServer);
+  await cluster.heal();
   await page.getByRole("heading", { name: "Overview" }).waitFor();
   await admin.see("Cluster healthy", verdict());
 });

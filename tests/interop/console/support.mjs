@@ -1,74 +1,52 @@
 // A cluster of three servers behind the proxy, and a browser that uses the console as a person would.
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
-import { once } from "node:events";
-import { openSync, readFileSync } from "node:fs";
-import { setTimeout as sleep } from "node:timers/promises";
-import { isDeepStrictEqual } from "node:util";
+import { readFileSync } from "node:fs";
+import { inspect, isDeepStrictEqual } from "node:util";
 import { chromium } from "playwright-core";
+import { Cluster, TIMEOUT_MS, until } from "../../harness/harness.mjs";
 
-const TIMEOUT_MS = 60_000;
-const { CHROMIUM, PROXY_URL, RESTANTE, SERVERS, WORK } = process.env;
+const { CHROMIUM, PROXY_URL, SERVERS, WORK } = process.env;
 
 export const BASE = `${PROXY_URL}/mq/`;
 export const TOKEN = readFileSync(`${WORK}/cluster/admin.toml`, "utf8").match(/rst_\w+/)[0];
 
-const servers = new Map();
+export const cluster = new Cluster({ servers: SERVERS.split(","), basePath: "/mq", token: TOKEN });
 let browser;
 
-export function startServer(name) {
-  const config = `${WORK}/cluster/servers/${name}/restante.toml`;
-  const log = openSync(`${WORK}/${name}.log`, "a");
-  servers.set(name, spawn(RESTANTE, ["serve", "--config", config], { stdio: ["ignore", "ignore", log] }));
-}
-
-export async function killServer(name) {
-  const server = servers.get(name);
-  servers.delete(name);
-  if (server.kill("SIGKILL")) await once(server, "exit");
-}
-
-export const runningServers = () => [...servers.keys()];
-
 export async function start() {
-  ["a", "b", "c"].forEach(startServer);
+  await cluster.start((name) => ["--config", `${WORK}/cluster/servers/${name}/restante.toml`]);
   browser = await chromium.launch({ executablePath: CHROMIUM });
-  // A server rejects the token until it has applied the entry that installs it.
-  for (const address of SERVERS.split(",")) {
-    const status = () =>
-      fetch(`http://${address}/mq/v1/users`, { headers: { Authorization: `Bearer ${TOKEN}` } }).then(
-        ({ status }) => status,
-        String,
-      );
-    await eventually(status, 200);
-  }
 }
 
 export async function stop() {
   await browser?.close();
-  await Promise.all(runningServers().map(killServer));
+  await cluster.close();
 }
 
 /** Waits until `read()` returns `expected`. */
 export async function eventually(read, expected) {
-  for (const deadline = Date.now() + TIMEOUT_MS; ; await sleep(50)) {
-    const actual = await read();
-    if (isDeepStrictEqual(actual, expected) || Date.now() > deadline) return assert.deepEqual(actual, expected);
-  }
+  let actual;
+  const matches = async () => {
+    actual = await read();
+    return isDeepStrictEqual(actual, expected);
+  };
+  await until(matches, { describe: () => `${inspect(expected)}; the last value was ${inspect(actual)}`, intervalMs: 50 });
 }
 
 /** Sends a request through the proxy until a server gives a definite answer, and returns its status and body. */
 export async function call(method, path, body, token = TOKEN) {
   const headers = { Authorization: `Bearer ${token}`, "Content-Type": "application/json" };
   if (method === "POST" && path.startsWith("messages")) headers["Idempotency-Key"] = randomUUID();
-  for (const deadline = Date.now() + TIMEOUT_MS; ; await sleep(100)) {
-    const answer = await fetch(`${BASE}v1/${path}`, { method, headers, body: JSON.stringify(body) })
+  let answer;
+  const isDefinite = async () => {
+    answer = await fetch(`${BASE}v1/${path}`, { method, headers, body: JSON.stringify(body) })
       .then(async (response) => ({ status: response.status, text: await response.text() }))
       .catch((error) => ({ status: 599, text: String(error.cause) }));
-    if (answer.status < 500) return { status: answer.status, body: answer.text && JSON.parse(answer.text) };
-    assert.ok(Date.now() < deadline, `${method} ${path}: ${answer.text}`);
-  }
+    return answer.status < 500;
+  };
+  await until(isDefinite, { describe: () => `an answer to ${method} ${path}: ${answer.text}`, intervalMs: 100 });
+  return { status: answer.status, body: answer.text && JSON.parse(answer.text) };
 }
 
 /** Like `call`, for a request that must succeed. A repeated creation may find that the first attempt did. */
