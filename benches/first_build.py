@@ -24,7 +24,7 @@ import sys
 import tempfile
 import time
 
-from cluster import ROOT, report
+from common import REPOSITORY, report
 
 BASELINE = "653179b7"
 # They were 0.6 and 1.2 for the features of 0.2. Release 0.3 allows 20 % more for what it has added.
@@ -49,7 +49,7 @@ def run(command, directory):
 def measure(command, commit):
     """Runs a command in a fresh clone of `commit`, and returns its CPU seconds."""
     with tempfile.TemporaryDirectory(prefix="restante-clone-") as clone:
-        run(["git", "clone", str(ROOT), "."], clone)
+        run(["git", "clone", str(REPOSITORY), "."], clone)
         run(["git", "checkout", "--detach", commit], clone)
         run(["cargo", "fetch", "--locked"], clone)
         cpu_seconds, seconds = run(command.split(), clone)

@@ -9,8 +9,11 @@ import argparse
 import signal
 import statistics
 import sys
+from pathlib import Path
 
-from tasks import TARGETS, Target, install, measure, summary
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from common import ratios, summary
+from peers.tasks import TARGETS, Target, install, measure
 
 
 def main():
@@ -20,7 +23,7 @@ def main():
     parser.add_argument("--concurrency", default="50,200,1000", help="of BullMQ's worker; default: %(default)s")
     parser.add_argument("--no-install", action="store_true", help="use the packages of the last run")
     options = parser.parse_args()
-    # The servers and clients have their own process groups, so only the usual cleanup ends them.
+    # Only the usual cleanup ends the servers and clients.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     if not options.no_install:
         install(["restante-node", "bullmq"], None)
@@ -32,7 +35,8 @@ def main():
         for concurrency in options.concurrency.split(",")
     }
     targets = {"restante": Target("node/restante-flow.mjs", jobs), **peers}
-    times, costs = {name: [] for name in targets}, {name: [] for name in targets}
+    times = {name: [] for name in targets}
+    costs = {name: [] for name in targets}
     for round_number in range(1, options.rounds + 1):
         for name, target in targets.items():
             rate, cost, _ = measure(f"flow-{name}", target, jobs)
@@ -44,8 +48,7 @@ def main():
     for name in targets:
         print(f"| `{name}` | {options.members:,} | {summary(times[name], ',.0f')} | {summary(costs[name], ',.0f')} |")
     best = min(peers, key=lambda name: statistics.median(times[name]))
-    ratios = [ours / theirs for ours, theirs in zip(times["restante"], times[best], strict=True)]
-    print(f"\ntime of restante / {best}, round by round: {summary(ratios, '.2f')}")
+    print(f"\ntime of restante / {best}, round by round: {summary(ratios(times['restante'], times[best]))}")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Runs the load generator that setup.sh builds, for the scripts in the parent directory."""
+"""Runs the load generator that setup.sh builds, for the other benchmark scripts."""
 
 import json
 import os

@@ -7,16 +7,15 @@ of sends in flight. The targets take turns in each round. See README.md.
 
 import argparse
 import asyncio
+import itertools
 import os
 import shutil
 import statistics
-import subprocess
 import sys
-import tempfile
 import time
 import warnings
 from collections import deque
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from importlib.metadata import version
 from pathlib import Path
 
@@ -26,24 +25,33 @@ import pika
 import restante
 import restante.aio
 
-HOME = Path(os.environ.get("PEERS_HOME", Path(tempfile.gettempdir(), "peers"))).absolute()
-RESTANTE = os.path.abspath(os.environ.get("RESTANTE", Path(__file__).parents[2] / "target/release/restante"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from common import running_program, wait_until
+from peers.tasks import HOME, empty_directory, restante_cluster
+
 SERVERS = range(3)
 QUEUE = "bench"
 START_SECONDS_MAX = 180
-RESTANTE_PORT, NATS_PORT, NATS_ROUTE_PORT, AMQP_PORT, ERLANG_PORT, EPMD_PORT = 13222, 14222, 14232, 15672, 15692, 14369
+NATS_PORT = 14222
+NATS_ROUTE_PORT = 14232
+AMQP_PORT = 15672
+ERLANG_PORT = 15692
+EPMD_PORT = 14369
 
 
 class Meter:
     """Times the sends after a warm-up. The pipeline is full at both ends, so sends and publish acks have one rate."""
 
     def __init__(self, options):
-        self.options, self.sent = options, 0
+        self.options = options
+        self.sent = 0
 
     def sends(self, step=1):
         """Yields once per `step` messages to send."""
         for seconds in [self.options.warm_up, self.options.seconds]:
-            wall, cpu, before = time.perf_counter(), time.process_time(), self.sent
+            wall = time.perf_counter()
+            cpu = time.process_time()
+            before = self.sent
             while time.perf_counter() < wall + seconds:
                 for _ in range(max(1, 100 // step)):
                     self.sent += step
@@ -59,70 +67,45 @@ class Meter:
 @contextmanager
 def servers(name):
     """Yields an empty directory and a function that starts a process. The processes are killed at the end."""
-    directory, processes = HOME / "run" / f"python-{name}", []
-    shutil.rmtree(directory, ignore_errors=True)
-    (directory / "data").mkdir(parents=True)
+    directory = empty_directory(f"python-{name}")
+    numbers = itertools.count()
+    with ExitStack() as stack:
+        stack.callback(shutil.rmtree, directory / "data")
 
-    def start(*command, **environment):
-        with open(directory / f"{len(processes)}.log", "wb") as log:
-            environment = {**os.environ, **{key: str(value) for key, value in environment.items()}}
-            processes.append(
-                subprocess.Popen(
-                    map(str, command),
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=log,
-                    env=environment,
-                    process_group=0,
-                )
-            )
+        def start(*command, **variables):
+            environment = os.environ | {key: str(value) for key, value in variables.items()}
+            stack.enter_context(running_program(command, directory / f"{next(numbers)}.log", env=environment))
 
-    try:
         yield directory, start
-    finally:
-        for process in processes:
-            if process.poll() is None:
-                os.killpg(process.pid, 9)
-            process.wait()
-        shutil.rmtree(directory / "data")
 
 
 def retry(attempt):
-    """A cluster opens its ports before it has a leader."""
-    deadline = time.monotonic() + START_SECONDS_MAX
-    while True:
-        try:
-            return attempt()
-        except Exception:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.2)
+    """Returns the result of the first attempt that does not raise. A cluster opens its ports before it has a leader."""
+    # The list counts as success even if the result is false.
+    (result,) = wait_until(
+        "the broker answers", lambda: [attempt()], timeout=START_SECONDS_MAX, interval=0.2, ignoring=(Exception,)
+    )
+    return result
 
 
 def measure_restante(meter, payload, style):
-    addresses = [f"127.0.0.1:{RESTANTE_PORT + index}" for index in SERVERS]
-    members = ",".join(f"s{index}={addresses[index]}" for index in SERVERS)
-
     async def send_with_asyncio(settings):
-        async with restante.aio.connect(addresses, **settings) as client, client.producer() as producer:
+        async with restante.aio.connect(cluster.servers, **settings) as client, client.producer() as producer:
             queue = client.queue(QUEUE)
             for _ in meter.sends():
                 await producer.send(queue, payload)
             await producer.flush()
 
-    with servers("restante") as (directory, start):
-        for index in SERVERS:
-            start(RESTANTE, "serve", "--name", f"s{index}", "--cluster", members, "--data", directory / f"data/{index}")
-        with restante.connect(addresses, timeout=START_SECONDS_MAX) as admin:
+    with servers("restante") as (directory, _), restante_cluster(directory) as cluster:
+        with restante.connect(cluster.servers, timeout=START_SECONDS_MAX) as admin:
             admin.queue(QUEUE).create(max_bytes=64 << 30)
-            while not all(server.voter for server in admin.admin.status().servers):
-                time.sleep(0.2)
             settings = {"preferred_server": admin.admin.status().leader, "max_in_flight": meter.options.in_flight}
             if style == "asyncio":
                 asyncio.run(send_with_asyncio(settings))
             else:
-                with restante.connect(addresses, **settings) as client, client.producer() as producer:
-                    queue, batch = client.queue(QUEUE), [payload] * max(1, meter.options.in_flight // 4)
+                with restante.connect(cluster.servers, **settings) as client, client.producer() as producer:
+                    queue = client.queue(QUEUE)
+                    batch = [payload] * max(1, meter.options.in_flight // 4)
                     if style == "batch":
                         for _ in meter.sends(len(batch)):
                             producer.send_batch(queue, batch)
@@ -148,7 +131,8 @@ def measure_nats(meter, payload, sync):
 
     async def send(leader):
         async with await connect(leader) as connection:
-            stream, pending = connection.jetstream(publish_async_max_pending=meter.options.in_flight), deque()
+            stream = connection.jetstream(publish_async_max_pending=meter.options.in_flight)
+            pending = deque()
             for _ in meter.sends():
                 pending.append(await stream.publish_async(QUEUE, payload))
                 while pending and pending[0].done():
@@ -170,7 +154,8 @@ def measure_nats(meter, payload, sync):
 
 
 def start_rabbitmq(directory, start):
-    installed, schedulers = HOME / "conda/rabbit", -(-os.cpu_count() // len(SERVERS))
+    installed = HOME / "conda/rabbit"
+    schedulers = -(-os.cpu_count() // len(SERVERS))
     # The settings of `rabbitmq-tuned`: the nodes share the cores.
     erlang_flags = f"-kernel inet_dist_use_interface {{127,0,0,1}} +S {schedulers}:{schedulers}"
     (directory / ".erlang.cookie").touch(0o600)
@@ -224,7 +209,9 @@ def measure_rabbitmq(meter, payload):
             return connection.channel().queue_declare(QUEUE, durable=True, arguments=arguments).method.message_count
 
     # `BlockingConnection` waits for each confirm, so pipelining needs the callback API.
-    sends, unconfirmed, properties = meter.sends(), deque(), pika.BasicProperties(delivery_mode=2)
+    sends = meter.sends()
+    unconfirmed = deque()
+    properties = pika.BasicProperties(delivery_mode=2)
 
     def fill(channel):
         while len(unconfirmed) < meter.options.in_flight and next(sends, True) is None:
@@ -295,7 +282,8 @@ def main():
     print("|---|---|---|---|---|---|")
     medians = {target: statistics.median(meter.rate for meter in runs) for target, runs in meters.items()}
     for target, runs in meters.items():
-        rates, cpu = [meter.rate for meter in runs], statistics.median(meter.cpu_microseconds for meter in runs)
+        rates = [meter.rate for meter in runs]
+        cpu = statistics.median(meter.cpu_microseconds for meter in runs)
         ratio = f"{medians['restante'] / medians[target]:.1f}×" if "restante" in medians else ""
         spread = f"{min(rates):,.0f} to {max(rates):,.0f}"
         print(f"| {target} | {TARGETS[target][1]} | {medians[target]:,.0f} | {spread} | {cpu:.1f} µs | {ratio} |")

@@ -7,27 +7,24 @@ turns in each round. Packages are installed into $PEERS_HOME, and $RESTANTE name
 """
 
 import argparse
-import json
 import os
 import resource
 import select
 import shutil
 import signal
-import socket
-import statistics
 import subprocess
 import sys
 import tempfile
 import time
-import urllib.request
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from common import REPOSITORY, Cluster, free_port, is_listening, ratios, running_program, summary, wait_until
+
 HERE = Path(__file__).absolute().parent
-REPOSITORY = HERE.parents[1]
 HOME = Path(os.environ.get("PEERS_HOME", Path(tempfile.gettempdir(), "peers"))).absolute()
-RESTANTE = os.path.abspath(os.environ.get("RESTANTE", REPOSITORY / "target/release/restante"))
 PYTHON = HOME / "tasks-venv/bin/python"
 REDIS = HOME / "conda/redis/bin"
 REDIS_VERSION = "8.8.0"
@@ -89,76 +86,39 @@ def install(names, wheel):
         run(*npm, "ci", cwd=HERE / "tasks/node")
 
 
-@contextmanager
-def process(command, log, **options):
-    """Its group is killed at the end."""
-    with open(log, "wb") as file:
-        options = {"stdin": subprocess.DEVNULL, "stdout": file, "stderr": file, "process_group": 0, **options}
-        started = subprocess.Popen([*map(str, command)], **options)
-    with started:
-        try:
-            yield started
-        except Exception as error:
-            error.add_note(f"{log}: {log.read_text()[-1000:]}")
-            raise
-        finally:
-            if started.poll() is None:
-                os.killpg(started.pid, signal.SIGKILL)
+def empty_directory(name):
+    """Returns a directory for the logs of one measurement. The caller removes its folder `data` afterwards."""
+    directory = HOME / "run" / name
+    shutil.rmtree(directory, ignore_errors=True)
+    (directory / "data").mkdir(parents=True)
+    return directory
 
 
-def free_addresses(count):
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in sockets]
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while True:
-        try:
-            if condition():
-                return
-        except (OSError, subprocess.CalledProcessError):
-            pass
-        if time.monotonic() > deadline:
-            raise TimeoutError("the servers did not start")
-        time.sleep(0.1)
+def restante_cluster(directory):
+    cluster = Cluster(directory=directory)
+    for name in cluster.names:
+        cluster[name].data = directory / "data" / name
+    return cluster
 
 
 @contextmanager
 def restante_servers(directory, jobs):
-    addresses = free_addresses(3)
-    members = ",".join(f"s{index}={address}" for index, address in enumerate(addresses))
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-    def get(address, path):
-        with opener.open(f"http://{address}{path}", timeout=10) as response:
-            return response.read()
-
-    def has_three_voters():
-        return [server["voter"] for server in json.loads(get(addresses[0], "/v1/status"))["servers"]] == [True] * 3
-
-    with ExitStack() as stack:
-        for index in range(3):
-            options = ["--name", f"s{index}", "--cluster", members, "--data", directory / f"data/{index}"]
-            stack.enter_context(process([RESTANTE, "serve", *options], directory / f"server-{index}.log"))
-        wait_until(lambda: [get(address, "/health/ready") for address in addresses] and has_three_voters())
-        yield ",".join(addresses)
-        stats = json.loads(get(addresses[0], "/v1/queues/bench"))["stats"]
+    with restante_cluster(directory) as cluster:
+        yield cluster.servers
+        stats = cluster.api("GET", "queues/bench")["stats"]
         if (stats["counters"]["acked"], stats["ready"], stats["in_flight"]) != (jobs, 0, 0):
             raise RuntimeError(f"expected {jobs} acked jobs and no others: {stats}")
 
 
 @contextmanager
 def redis_server(directory, leftovers):
-    (address,) = free_addresses(1)
-    host, port = address.split(":")
-    settings = ["--bind", host, "--port", port, "--dir", directory / "data", "--save", "", "--appendonly", "yes"]
+    port = free_port()
+    settings = ["--bind", "127.0.0.1", "--port", port, "--dir", directory / "data", "--save", "", "--appendonly", "yes"]
     settings += ["--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"]
     cli = [REDIS / "redis-cli", "-p", port]
-    with process([REDIS / "redis-server", *settings], directory / "server.log"):
-        wait_until(lambda: run(*cli, "ping", stderr=subprocess.DEVNULL).strip() == "PONG")
-        yield address
+    with running_program([REDIS / "redis-server", *settings], directory / "server.log"):
+        wait_until("Redis answers", lambda: is_listening(port) and run(*cli, "ping").strip() == "PONG")
+        yield f"127.0.0.1:{port}"
         if left := [key for key in leftovers if run(*cli, "exists", key).strip() != "0"]:
             raise RuntimeError(f"jobs are left in {left}")
 
@@ -182,9 +142,7 @@ def measure(name, target, jobs):
 
     The CPU time is that of the clients and servers, with their start. The last value is `None` for a bulk producer.
     """
-    directory = HOME / "run" / f"tasks-{name}"
-    shutil.rmtree(directory, ignore_errors=True)
-    (directory / "data").mkdir(parents=True)
+    directory = empty_directory(f"tasks-{name}")
     servers = redis_server(directory, target.leftovers) if target.leftovers else restante_servers(directory, jobs)
     cpu = children_cpu_seconds()
     with servers as address, ExitStack() as stack:
@@ -199,11 +157,12 @@ def measure(name, target, jobs):
                 *target.arguments,
             ]
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
-            child = stack.enter_context(process(command, directory / f"{role}.log", **pipes))
+            child = stack.enter_context(running_program(command, directory / f"{role}.log", **pipes))
             expect(child, "ready")
             return child
 
-        worker, producer = start("worker"), start("producer")
+        worker = start("worker")
+        producer = start("producer")
         started = time.perf_counter()
         producer.stdin.write(b"go\n")
         expect(worker, "done", producer)
@@ -214,10 +173,6 @@ def measure(name, target, jobs):
         enqueue_ms = float(producer.stdout.read()) if "single" in target.arguments else None
     shutil.rmtree(directory / "data")
     return jobs / seconds, 1e6 * (children_cpu_seconds() - cpu) / jobs, enqueue_ms
-
-
-def summary(values, form):
-    return f"{statistics.median(values):{form}} ({min(values):{form}} to {max(values):{form}})"
 
 
 def compare(title, targets, options):
@@ -236,14 +191,14 @@ def compare(title, targets, options):
     print("| target | jobs | jobs/s: median (range) | CPU µs per job, with start-up | enqueue p50, ms |")
     print("|---|---|---|---|---|")
     for name in targets:
-        rate, cost = summary(rates[name], ",.0f"), summary(costs[name], ",.0f")
+        rate = summary(rates[name], ",.0f")
+        cost = summary(costs[name], ",.0f")
         wait = "–" if None in waits[name] else summary(waits[name], ".2f")
         print(f"| `{name}` | {jobs[name]:,} | {rate} | {cost} | {wait} |")
     print()
     for ours, peer in RATIOS:
         if {ours, peer} <= rates.keys():
-            ratios = [our / their for our, their in zip(rates[ours], rates[peer], strict=True)]
-            print(f"{ours} / {peer}, round by round: {summary(ratios, '.2f')}")
+            print(f"{ours} / {peer}, round by round: {summary(ratios(rates[ours], rates[peer]))}")
 
 
 def main():
@@ -255,7 +210,7 @@ def main():
     parser.add_argument("--wheel", type=Path, help="an optimized wheel of the Python client; default: build one")
     parser.add_argument("--no-install", action="store_true", help="use the packages of the last run")
     options = parser.parse_args()
-    # The servers and clients have their own process groups, so only the usual cleanup ends them.
+    # Only the usual cleanup ends the servers and clients.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     names = options.targets.split(",")
     if unknown := set(names) - TARGETS.keys():

@@ -2,7 +2,7 @@
 """Measures the worst cases for storage on three local servers.
 
     cargo build --release -p restante
-    benches/storage.py [--scale FACTOR] [--memory-limit SIZE] [CASE ...]        (default: all cases, at full size)
+    benches/scale/storage.py [--scale FACTOR] [--memory-limit SIZE] [CASE ...]        (default: all cases, at full size)
 
     inboxes         a million inboxes with one message each
     interleaved     10,000 backlogs of 200 messages each, whose messages arrive in turns
@@ -17,24 +17,37 @@ directory. Needs only Python 3. Prints one JSON object per case.
 """
 
 import argparse
-import json
+import contextlib
 import os
 import shutil
 import subprocess
+import sys
 import time
+from pathlib import Path
 
-from cluster import BINARY, Cluster, report, result_of
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from common import RESTANTE, Cluster, local_bench, report, seconds_of
 
-W8_FIELDS = ["confirmed", "inboxes", "fill_per_s", "fill_bytes_per_s", "longest_ack_gap_ms", "idle_rss_mb",
-             "full_rss_mb", "peak_rss_mb", "disk_mb", "first_delivery_ms", "drain_per_s"]
+W8_FIELDS = [
+    "confirmed",
+    "inboxes",
+    "fill_per_s",
+    "fill_bytes_per_s",
+    "longest_ack_gap_ms",
+    "idle_rss_mb",
+    "full_rss_mb",
+    "peak_rss_mb",
+    "disk_mb",
+    "first_delivery_ms",
+    "drain_per_s",
+]
 # The expiry case sets its TTL so that every timer is still waiting when the fill ends at this many messages per second.
 SLOWEST_FILL = 50_000
 
 
 def w8(messages, memory_limit, *arguments):
     limit = ["--memory-limit", memory_limit] if memory_limit else []
-    command = [BINARY, "bench", "--local", "3", "--json", "w8", "--backlog", *map(str, [messages, *limit, *arguments])]
-    result = result_of(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True))
+    result = local_bench("w8", "--backlog", messages, *limit, *arguments)
     if result["errors"]:
         raise SystemExit(f"{result['errors']} errors; the first: {result['first_err']}")
     return {field: result[field] for field in W8_FIELDS}
@@ -57,14 +70,15 @@ def large(scaled, memory_limit):
 
 
 def start_cluster(memory_limit):
-    return Cluster(settings=["--inbox-bytes=1024GiB", *([f"--memory-limit={memory_limit}"] if memory_limit else [])])
+    return Cluster(arguments=["--inbox-bytes=1024GiB", *([f"--memory-limit={memory_limit}"] if memory_limit else [])])
 
 
 def fill(cluster, messages, size, *arguments):
     """Sends `messages` payloads of `size` bytes to the client `recipient`, and returns the elapsed seconds."""
     for name in ("sender", "recipient"):
-        cluster.run("register", name, check=True)
-    command = cluster.command("send", "--from", "sender", "--to", "recipient", "--lines", *arguments)
+        cluster.run("register", name)
+    command = [RESTANTE, "send", "--from", "sender", "--to", "recipient", "--lines", *arguments]
+    command += ["--servers", cluster.servers]
     start = time.monotonic()
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as sender:
         for first in range(0, messages, 1000):
@@ -76,16 +90,12 @@ def fill(cluster, messages, size, *arguments):
 
 
 def backlog(cluster):
-    clients = json.loads(cluster.run("clients", "--json", check=True).stdout)["clients"]
+    clients = cluster.query("clients")["clients"]
     return sum(client["backlog"] for client in clients)
 
 
 def peak_rss_mb(cluster):
-    total = 0
-    for process in cluster.processes.values():
-        with open(f"/proc/{process.pid}/status") as status:
-            total += next(int(line.split()[1]) for line in status if line.startswith("VmHWM:"))
-    return total / 1024
+    return sum(cluster.proc_values("status", "VmHWM").values()) / 1024
 
 
 def expiry(scaled, memory_limit):
@@ -96,9 +106,14 @@ def expiry(scaled, memory_limit):
         last_due = time.monotonic() + ttl
         waiting = backlog(cluster)
         time.sleep(max(0, last_due - time.monotonic()))
-        cluster.until("the messages to expire", lambda _: backlog(cluster) == 0)
-        return {"waiting": waiting, "fill_per_s": messages / fill_s, "ttl_s": ttl,
-                "empty_after_last_due_s": time.monotonic() - last_due, "peak_rss_mb": peak_rss_mb(cluster)}
+        cluster.wait_until("the messages have expired", lambda: backlog(cluster) == 0, interval=0.02)
+        return {
+            "waiting": waiting,
+            "fill_per_s": messages / fill_s,
+            "ttl_s": ttl,
+            "empty_after_last_due_s": time.monotonic() - last_due,
+            "peak_rss_mb": peak_rss_mb(cluster),
+        }
 
 
 def copy_durably(source, target):
@@ -108,19 +123,21 @@ def copy_durably(source, target):
 
 
 def catch_up(scaled, memory_limit):
-    messages, size = scaled(1_000_000), 1000
-    with start_cluster(memory_limit) as cluster:
+    messages = scaled(1_000_000)
+    size = 1000
+    with start_cluster(memory_limit) as cluster, contextlib.ExitStack() as stack:
         fill(cluster, messages, size)
         servers = cluster.status()["servers"]
         follower = next(row["name"] for row in servers if row["role"] == "follower")
         filled_at = max(row["applied_index"] for row in servers)
         cluster.kill(follower)
-        data, copy = cluster.data(follower), cluster.directory / "copy"
+        data = cluster[follower].data
+        copy = cluster.directory / "copy"
         file_bytes = sum(path.stat().st_size for path in data.rglob("*") if path.is_file())
 
         # The copy competes with the same traffic as the catch-up.
-        traffic = cluster.bench("w3", "--seconds", 86_400)
-        cluster.until("the traffic", lambda status: applied(status) > filled_at + 200)
+        traffic = stack.enter_context(cluster.running_bench("w3", "--seconds", 86_400))
+        cluster.wait_for_status("the traffic flows", lambda status: applied(status) > filled_at + 200)
         start = time.monotonic()
         shutil.copytree(data, copy, copy_function=copy_durably)
         copy_s = time.monotonic() - start
@@ -129,11 +146,19 @@ def catch_up(scaled, memory_limit):
 
         target = applied(cluster.status())
         cluster.start(follower)
-        catch_up_s = cluster.until("the follower to catch up", lambda status: applied(status, follower) >= target)
+        catch_up_s = seconds_of(
+            cluster.wait_for_status, "the follower has caught up", lambda status: applied(status, follower) >= target
+        )
         if traffic.poll() is not None:
             raise SystemExit(f"the traffic ended early:\n{traffic.communicate()[1]}")
-        return {"backlog_bytes": messages * size, "file_bytes": file_bytes, "copy_s": copy_s, "catch_up_s": catch_up_s,
-                "fraction_of_copy_rate": copy_s / catch_up_s, "peak_rss_mb": peak_rss_mb(cluster)}
+        return {
+            "backlog_bytes": messages * size,
+            "file_bytes": file_bytes,
+            "copy_s": copy_s,
+            "catch_up_s": catch_up_s,
+            "fraction_of_copy_rate": copy_s / catch_up_s,
+            "peak_rss_mb": peak_rss_mb(cluster),
+        }
 
 
 def applied(status, name=None):
@@ -142,8 +167,14 @@ def applied(status, name=None):
     return max((row.get("applied_index") or 0 for row in rows), default=0)
 
 
-CASES = {"inboxes": inboxes, "interleaved": interleaved, "timers": timers, "expiry": expiry, "large": large,
-         "catch-up": catch_up}
+CASES = {
+    "inboxes": inboxes,
+    "interleaved": interleaved,
+    "timers": timers,
+    "expiry": expiry,
+    "large": large,
+    "catch-up": catch_up,
+}
 
 
 def main():

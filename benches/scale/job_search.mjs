@@ -1,7 +1,7 @@
 // Usage: node job_search.mjs HOST:PORT JOBS MATCHES
 //
 // Fills the queue `shop` for job_search.py with dead letters, of which MATCHES have the task `send_receipt`.
-import { connect, DeadLetter } from "../clients/typescript/dist/esm/node.js";
+import { connect, DeadLetter } from "../../clients/typescript/dist/esm/node.js";
 
 const [jobs, matches] = process.argv.slice(3).map(Number);
 const client = connect({ servers: process.argv[2], timeoutMs: 600_000 });

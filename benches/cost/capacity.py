@@ -2,27 +2,28 @@
 """Measures the costs behind docs/how-to/plan-capacity.md.
 
     cargo build --release -p restante
-    benches/capacity.py devices [--devices N]          an MQTT device, on its own server and on every other
-    benches/capacity.py replicas [--servers 3,5,9]     a message, on the leader and on every other server
-    benches/capacity.py idle [--servers 3,5,9]         the traffic between servers that have no clients
-    benches/capacity.py stopped [--rounds N]           W2 while a non-voter runs, is stopped, is killed or does not exist
+    benches/cost/capacity.py devices [--devices N]          an MQTT device, on its own server and on every other
+    benches/cost/capacity.py replicas [--servers 3,5,9]     a message, on the leader and on every other server
+    benches/cost/capacity.py idle [--servers 3,5,9]         the traffic between servers that have no clients
+    benches/cost/capacity.py stopped [--rounds N]           W2 while a non-voter runs, or is stopped, killed or absent
 
 Three servers vote. Memory is the anonymous RSS, which does not include the kernel's sockets. Needs only Python 3 on
 Linux. Prints one JSON object per measurement.
 """
 
 import argparse
-import json
+import functools
 import os
-import resource
 import signal
 import socket
 import statistics
+import sys
 import time
-import urllib.request
+from pathlib import Path
 
-from cluster import Cluster, report, result_of
-from mqtt_idle import GROUP, connect_group, settled_kib
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from common import Cluster, raise_open_file_limit, report, summary
+from mqtt.devices import GROUP, connect_group, settled_kib
 
 IDLE_SECONDS = 10
 
@@ -31,57 +32,42 @@ def names(count):
     return [f"s{index:02}" for index in range(count)]
 
 
-def address_of(cluster, name):
-    return cluster.addresses[cluster.names.index(name)]
-
-
 def settle(cluster):
     """Waits until the cluster is healthy and has no surplus voters, and returns its status."""
-    while True:
-        cluster.until("a healthy cluster", lambda status: status.get("health") == "healthy")
-        status = cluster.status()
-        if status.get("leader") and status["voters"] <= status.get("max_voters", status["voters"]):
-            return status
 
+    def is_settled(status):
+        is_healthy = status.get("health") == "healthy" and status["leader"]
+        return is_healthy and status["voters"] <= status["max_voters"]
 
-def cpu_us(cluster):
-    """The CPU time of each server so far. The clock's id is what `clock_getcpuclockid` returns on Linux."""
-    return {name: time.clock_gettime(~process.pid << 3 | 2) * 1e6 for name, process in cluster.processes.items()}
+    return cluster.wait_for_status("the cluster is healthy and has no surplus voters", is_settled)
 
 
 def peer_bytes(cluster, name):
     """The bytes in both directions of the connections that a server has opened to the others."""
-    with urllib.request.urlopen(f"http://{address_of(cluster, name)}/v1/status") as response:
-        return sum(row["sent_bytes"] + row["received_bytes"] for row in json.load(response)["servers"])
+    return sum(
+        row["sent_bytes"] + row["received_bytes"] for row in cluster.api("GET", "status", server=name)["servers"]
+    )
 
 
 def cost_of(cluster, name, work):
-    """Runs `work`, and returns its result, the CPU time of each server, and the peer traffic of the server `name`."""
-    traffic, before = peer_bytes(cluster, name), cpu_us(cluster)
+    """Runs `work`, and returns its result, each server's CPU time in µs, and the peer traffic of the server `name`."""
+    traffic = peer_bytes(cluster, name)
+    before = cluster.cpu_seconds()
     result = work()
-    used = {server: total - before[server] for server, total in cpu_us(cluster).items()}
+    used = {server: 1e6 * (total - before[server]) for server, total in cluster.cpu_seconds().items()}
     return result, used, peer_bytes(cluster, name) - traffic
-
-
-def bench(cluster, address, *arguments):
-    """Runs `restante bench` against one server."""
-    everywhere, cluster.addresses = cluster.addresses, [address]
-    process = cluster.bench(*arguments)
-    cluster.addresses = everywhere
-    return result_of(process)
 
 
 def devices(options):
     """Every device has a persistent session and one subscription, and has sent and received one message at QoS 1."""
-    _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
+    files = raise_open_file_limit()
     count = min(options.devices, files - 1000) // GROUP * GROUP
-    with Cluster(names(4), [f"--connections={count + 2 * GROUP}"]) as cluster:
+    with Cluster(names(4), arguments=[f"--connections={count + 2 * GROUP}"]) as cluster:
         status = settle(cluster)
         leader = status["leader"]
         own = min((row["voter"], row["name"]) for row in status["servers"] if row["name"] != leader)[1]
         other = next(name for name in cluster.names if name not in (own, leader))
-        address = address_of(cluster, own)
+        address = cluster.addresses[own]
         clients = connect_group(address, 0)
         before = settled_kib(cluster)
         _, empty, _ = cost_of(cluster, leader, lambda: time.sleep(IDLE_SECONDS))
@@ -101,24 +87,34 @@ def devices(options):
         _, idle, _ = cost_of(cluster, leader, lambda: time.sleep(IDLE_SECONDS))
         _, pinging, _ = cost_of(cluster, leader, ping)
         for role, name in [("own server", own), ("leader", leader), ("other server", other)]:
-            report(f"device on {role}", devices=count, kib=(after[name] - before[name]) / count,
-                   connect_cpu_us=connecting[name] / count, ping_cpu_us=pinging[name] / len(clients),
-                   idle_cpu_us_per_s=(idle[name] - empty[name]) / IDLE_SECONDS / count)
+            report(
+                f"device on {role}",
+                devices=count,
+                kib=(after[name] - before[name]) / count,
+                connect_cpu_us=connecting[name] / count,
+                ping_cpu_us=pinging[name] / len(clients),
+                idle_cpu_us_per_s=(idle[name] - empty[name]) / IDLE_SECONDS / count,
+            )
         report("device in the log", connect_bytes_per_replica=traffic / count / 3)
 
 
 def replicas(options):
-    """All clients use the leader, so the other servers only replicate. W2 has no batches, and shows the cost of an entry."""
+    """All clients use the leader, so the others only replicate. W2 shows the cost of an entry: it has no batches."""
     for count in options.servers:
         with Cluster(names(count)) as cluster:
             leader = settle(cluster)["leader"]
             for workload in [["w2"], ["w1", "--seconds", 5]]:
-                load = lambda: bench(cluster, address_of(cluster, leader), *workload)
+                load = functools.partial(cluster.bench, *workload, server=leader)
                 result, used, traffic = cost_of(cluster, leader, load)
-                messages, on_leader = result["delivered"], used.pop(leader)
-                report(f"{workload[0]} on {count} servers", messages=messages, leader_cpu_us=on_leader / messages,
-                       other_cpu_us=statistics.median(used.values()) / messages,
-                       bytes_per_replica=traffic / messages / (count - 1))
+                messages = result["delivered"]
+                on_leader = used.pop(leader)
+                report(
+                    f"{workload[0]} on {count} servers",
+                    messages=messages,
+                    leader_cpu_us=on_leader / messages,
+                    other_cpu_us=statistics.median(used.values()) / messages,
+                    bytes_per_replica=traffic / messages / (count - 1),
+                )
 
 
 def idle(options):
@@ -129,8 +125,12 @@ def idle(options):
             _, used, traffic = cost_of(cluster, follower, lambda: time.sleep(IDLE_SECONDS))
             percent = {name: micros / IDLE_SECONDS / 1e4 for name, micros in used.items()}
             # The others open as many connections to this server as it opens to them.
-            report(f"{count} idle servers", leader_cpu_percent=percent.pop(leader),
-                   other_cpu_percent=statistics.median(percent.values()), kib_per_s=2 * traffic / IDLE_SECONDS / 1024)
+            report(
+                f"{count} idle servers",
+                leader_cpu_percent=percent.pop(leader),
+                other_cpu_percent=statistics.median(percent.values()),
+                kib_per_s=2 * traffic / IDLE_SECONDS / 1024,
+            )
 
 
 def stopped(options):
@@ -141,11 +141,13 @@ def stopped(options):
         def w2(target, disturb=lambda: None, restore=lambda: None):
             leader = settle(target)["leader"]
             disturb()
-            result = bench(target, address_of(target, leader), "w2")
+            result = target.bench("w2", server=leader)
             restore()
             return result["confirm"]
 
-        send = lambda number: lambda: cluster.processes[spare].send_signal(number)
+        def send(number):
+            return lambda: cluster.processes[spare].send_signal(number)
+
         cases = {
             "running": lambda: w2(cluster),
             "stopped": lambda: w2(cluster, send(signal.SIGSTOP), send(signal.SIGCONT)),
@@ -153,12 +155,11 @@ def stopped(options):
             "absent": lambda: w2(small),
         }
         order = list(cases)
-        rounds = [{case: cases[case]() for case in order[at % 4:] + order[:at % 4]} for at in range(options.rounds)]
+        rounds = [{case: cases[case]() for case in order[at % 4 :] + order[: at % 4]} for at in range(options.rounds)]
     for case in cases:
         values = {key: statistics.median(one[case][key] for one in rounds) for key in ["p50_us", "p99_us"]}
         for base in ["running", "absent"]:
-            ratios = [one[case]["p50_us"] / one[base]["p50_us"] for one in rounds]
-            values[f"p50_to_{base}"] = f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+            values[f"p50_to_{base}"] = summary([one[case]["p50_us"] / one[base]["p50_us"] for one in rounds])
         report(f"W2 publish ack, non-voter {case}", rounds=len(rounds), **values)
 
 

@@ -2,7 +2,7 @@
 """Measures what the first page of one task's dead jobs costs in a small queue and in a large one.
 
     cargo build --release -p restante && (cd clients/typescript && npm ci && npm run build)
-    benches/job_search.py
+    benches/scale/job_search.py
 
 Each size has a server of its own. All jobs are dead letters, and 142 of them, evenly spread, have the task that is
 searched for. So a search without an index would examine most of them for its first 100. The servers take turns in
@@ -12,13 +12,15 @@ each round. Needs Linux and Node. Prints one JSON object per size, and one with 
 import argparse
 import http.client
 import json
-import pathlib
 import statistics
 import subprocess
+import sys
 import time
 from contextlib import ExitStack, closing
+from pathlib import Path
 
-from cluster import ROOT, Cluster, has_leader, report
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from common import Cluster, report
 
 MATCHES = 142
 PAGE = 100
@@ -26,14 +28,14 @@ SEARCH = f"/v1/queues/shop/jobs?state=dead_lettered&task=send_receipt&limit={PAG
 
 
 def cpu_ms(cluster):
-    threads = pathlib.Path(f"/proc/{cluster.processes['a'].pid}/task")
-    return sum(int(path.read_text().split()[0]) for path in threads.glob("*/schedstat")) / 1e6
+    return 1000 * cluster.cpu_seconds()["a"]
 
 
 def measure(cluster, requests):
     """Returns the median time of a request, and the server's CPU time per request, in milliseconds."""
-    times, cpu = [], cpu_ms(cluster)
-    with closing(http.client.HTTPConnection(cluster.addresses[0])) as connection:
+    times = []
+    cpu = cpu_ms(cluster)
+    with closing(http.client.HTTPConnection(cluster.addresses["a"])) as connection:
         for _ in range(requests):
             start = time.perf_counter()
             connection.request("GET", SEARCH)
@@ -55,24 +57,23 @@ def main():
 
     with ExitStack() as stack:
         clusters = [stack.enter_context(Cluster("a")) for _ in options.jobs]
-        for cluster, jobs in zip(clusters, options.jobs):
-            fill = ["node", ROOT / "benches/job_search.mjs", cluster.addresses[0], str(jobs), str(MATCHES)]
+        for cluster, jobs in zip(clusters, options.jobs, strict=True):
+            fill = ["node", Path(__file__).with_suffix(".mjs"), cluster.addresses["a"], str(jobs), str(MATCHES)]
             subprocess.run(fill, check=True)
         rounds = [[], []]
         for _ in range(options.rounds):
-            for cluster, results in zip(clusters, rounds):
+            for cluster, results in zip(clusters, rounds, strict=True):
                 # A clean restart empties the server's caches, and leaves no rows that are only in memory.
-                cluster.processes["a"].terminate()
-                cluster.processes["a"].wait()
+                cluster.stop("a")
                 cluster.start("a")
-                cluster.until("a leader", has_leader)
+                cluster.wait_for_leader()
                 results.append((measure(cluster, 1)[0], *measure(cluster, options.requests)))
 
     names = ("after_restart", "repeated", "cpu")
-    small, large = ([statistics.median(column) for column in zip(*results)] for results in rounds)
-    for jobs, medians in zip(options.jobs, (small, large)):
-        report("first page", jobs=jobs, **{f"{name}_ms": value for name, value in zip(names, medians)})
-    report("large / small", **{name: more / less for name, less, more in zip(names, small, large)})
+    small, large = ([statistics.median(column) for column in zip(*results, strict=True)] for results in rounds)
+    for jobs, medians in zip(options.jobs, (small, large), strict=True):
+        report("first page", jobs=jobs, **{f"{name}_ms": value for name, value in zip(names, medians, strict=True)})
+    report("large / small", **{name: more / less for name, less, more in zip(names, small, large, strict=True)})
 
 
 if __name__ == "__main__":

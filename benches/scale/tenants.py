@@ -1,15 +1,18 @@
 #!/usr/bin/env python3
 """Compares how long one tenant's work makes another tenant's send wait, in two builds.
 
-    benches/tenants.py BASELINE CANDIDATE [--rounds N] [--rows NAME,...] [--scale FRACTION] [--threads N] [--reads]
+    benches/scale/tenants.py BASELINE CANDIDATE [--rounds N] [--rows NAME,...] [--scale FRACTION]
+                             [--threads N] [--reads]
 
-Each row starts a server, fills the namespace `t`, and performs one action there. Meanwhile another process publishes in the
-namespace `default`, one message at a time. The row's result is the longest of those sends, from just before the action until the
-server has finished the work that it deferred. `wait_ms` is wall time. `cpu_ms` is the CPU time of the server's main thread
-during one send, which depends less on the machine's load and disk, and is meaningful with one thread.
+Each row starts a server, fills the namespace `t`, and performs one action there. Meanwhile another process publishes in
+the namespace `default`, one message at a time. The row's result is the longest of those sends, from just before the
+action until the server has finished the work that it deferred. `wait_ms` is wall time. `cpu_ms` is the CPU time of all
+threads of the server during one send. It depends less on the machine's load and disk. With `--threads 1` it is the work
+that the send has waited for, plus any background work at that time, such as a checkpoint.
 
-A round runs each row once per binary, and the order alternates. Prints one JSON object per row with the medians and ranges, and
-the ratio of the candidate's median to that of the baseline's worst row. The goal is at most 0.05 in every row.
+A round runs each row once per binary, and the order alternates. Prints one JSON object per row with the medians and
+ranges, and the ratio of the candidate's median to that of the baseline's worst row. With release 0.3.0 or later as the
+baseline, no ratio should exceed 1 by more than noise.
 
 Needs Linux and Python 3. Use release builds.
 """
@@ -21,15 +24,14 @@ import http.client
 import itertools
 import json
 import multiprocessing
-import pathlib
 import socket
-import statistics
-import subprocess
 import sys
-import tempfile
 import time
+from pathlib import Path
 
-from cluster import TIMEOUT_SECONDS, free_ports, report
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from common import TIMEOUT_SECONDS, Cluster, alternating, cpu_seconds, report, spread
+from mqtt.devices import packet, string
 
 # The other tenant pauses for this long between sends, so that it leaves the server mostly idle.
 SEND_PAUSE_SECONDS = 0.002
@@ -39,51 +41,21 @@ SETTLE_SECONDS_MAX = 15
 
 
 class Server:
-    """A context manager for one server with authentication, the namespace `t` and its administrator `hub`."""
+    """The only server of a cluster with authentication. It gets the namespace `t` and its administrator `hub`."""
 
-    def __init__(self, binary, threads, scale):
-        self.binary, self.threads, self.scale = binary, threads, scale
-        [self.port] = free_ports(1)
-
-    def __enter__(self):
-        self.directory = tempfile.TemporaryDirectory(prefix="restante-bench-")
-        data = ["--data", f"{self.directory.name}/a"]
-        serve = [self.binary, "serve", "--name", "a", "--cluster", f"a=127.0.0.1:{self.port}", *data, "--auth"]
-        log = pathlib.Path(self.directory.name, "log")
-        with log.open("w") as output:
-            self.process = subprocess.Popen([*serve, "--threads", str(self.threads)], stdout=output, stderr=output)
-        try:
-            while not self.is_ready():
-                if self.process.poll() is not None:
-                    raise SystemExit(f"the server has stopped:\n{log.read_text()}")
-                time.sleep(0.02)
-            recover = subprocess.run([self.binary, "auth", "recover", *data], capture_output=True, text=True, check=True)
-            self.root = recover.stdout.strip()
-            self.call("POST", "namespaces", {"name": "t"}, self.root)
-            self.hub = self.user("hub", ["admin"])
-        except BaseException:
-            self.__exit__()
-            raise
-        return self
-
-    def __exit__(self, *_):
-        self.process.kill()
-        self.process.wait()
-        self.directory.cleanup()
+    def __init__(self, cluster, scale):
+        self.scale = scale
+        self.port = cluster["a"].port
+        self.process = cluster.processes["a"]
+        self.root = cluster.token
+        self.call("POST", "namespaces", {"name": "t"}, self.root)
+        self.hub = self.user("hub", ["admin"])
 
     def connect(self):
         return http.client.HTTPConnection("127.0.0.1", self.port, timeout=TIMEOUT_SECONDS)
 
-    def is_ready(self):
-        try:
-            connection = self.connect()
-            connection.request("GET", "/health/ready")
-            return connection.getresponse().status == 200
-        except OSError:
-            return False
-
     def call(self, method, path, body=None, token=None, connection=None):
-        """Makes a request, as `hub` by default, and repeats it while the server is too busy. Exits on any other error."""
+        """Makes a request, as `hub` by default, and repeats it while the server is too busy. Exits on other errors."""
         headers = {"Authorization": f"Bearer {token or self.hub}", "Content-Type": "application/json"}
         connection = connection or self.connect()
         for _ in range(100):
@@ -109,13 +81,10 @@ class Server:
     def scaled(self, count):
         return range(max(1, round(count * self.scale)))
 
-    def cpu_seconds(self):
-        return int(pathlib.Path(f"/proc/{self.process.pid}/schedstat").read_text().split()[0]) / 1e9
-
     def runnable_seconds(self):
         """The time for which the server's threads have run or waited for a core."""
         total = 0
-        for path in pathlib.Path(f"/proc/{self.process.pid}/task").glob("*/schedstat"):
+        for path in Path(f"/proc/{self.process.pid}/task").glob("*/schedstat"):
             try:
                 total += sum(map(int, path.read_text().split()[:2]))
             except OSError:
@@ -136,11 +105,11 @@ class Session:
 
     def __init__(self, server, client):
         self.link = socket.create_connection(("127.0.0.1", server.port), TIMEOUT_SECONDS).makefile("rwb")
-        connect = text("MQTT") + b"\4\xc0\0\0" + text(client) + text("hub") + text(server.hub)
+        connect = string("MQTT") + b"\4\xc0\0\0" + string(client) + string("hub") + string(server.hub)
         assert self.exchange(0x10, [connect], 4) == b"\x20\2\0\0"
 
     def exchange(self, kind, bodies, answer_bytes):
-        self.link.write(b"".join(bytes([kind]) + length(len(body)) + body for body in bodies))
+        self.link.write(b"".join(packet(kind, body) for body in bodies))
         self.link.flush()
         answers = self.link.read(answer_bytes * len(bodies))
         assert len(answers) == answer_bytes * len(bodies), "the server has closed the session"
@@ -148,20 +117,15 @@ class Session:
 
     def subscribe(self, filters):
         for some in chunks(filters):
-            expected = b"\x90" + length(2 + len(some)) + b"\0\1" + b"\1" * len(some)
-            assert self.exchange(0x82, [b"\0\1" + b"".join(text(one) + b"\1" for one in some)], len(expected)) == expected
+            expected = packet(0x90, b"\0\1" + b"\1" * len(some))
+            assert (
+                self.exchange(0x82, [b"\0\1" + b"".join(string(one) + b"\1" for one in some)], len(expected))
+                == expected
+            )
 
     def retain(self, topics):
         for some in chunks(topics):
-            self.exchange(0x33, [text(topic) + n.to_bytes(2, "big") + b"1" for n, topic in enumerate(some, 1)], 4)
-
-
-def text(value):
-    return len(value).to_bytes(2, "big") + value.encode()
-
-
-def length(count):
-    return bytes([count]) if count < 128 else bytes([count & 127 | 128]) + length(count >> 7)
+            self.exchange(0x33, [string(topic) + n.to_bytes(2, "big") + b"1" for n, topic in enumerate(some, 1)], 4)
 
 
 def chunks(items):
@@ -259,7 +223,10 @@ def overview(server):
 
 ROWS = {
     "nothing": ("nothing", nothing),
-    "listing": ("lists 100,000 hidden retained messages with 128 permissions", functools.partial(listing, permissions=128)),
+    "listing": (
+        "lists 100,000 hidden retained messages with 128 permissions",
+        functools.partial(listing, permissions=128),
+    ),
     "listing-1": ("the same with one permission", functools.partial(listing, permissions=1)),
     "schedules": ("1,000 one-second schedules to 400 queues, at 10 messages/s", functools.partial(schedules, rate=10)),
     "end-session": ("ends a session of 100,000 subscriptions", end_session),
@@ -272,7 +239,10 @@ ROWS = {
 }
 # These run only if they are named, because they could raise the baseline's worst row.
 FURTHER_ROWS = {
-    "many-listings": ("32 listings at once, with 4 permissions", functools.partial(listing, permissions=4, requests=32)),
+    "many-listings": (
+        "32 listings at once, with 4 permissions",
+        functools.partial(listing, permissions=4, requests=32),
+    ),
     "unlimited-schedules": ("the schedules without a rate quota", functools.partial(schedules, rate=None)),
 }
 
@@ -286,14 +256,17 @@ def send_until_told(server, pipe, reads):
     send()
     pipe.send("started")
     while not pipe.poll(SEND_PAUSE_SECONDS):
-        start, cpu_before = time.monotonic(), server.cpu_seconds()
+        start = time.monotonic()
+        cpu_before = cpu_seconds(server.process)
         send()
-        wait, cpu = max(wait, time.monotonic() - start), max(cpu, server.cpu_seconds() - cpu_before)
+        wait = max(wait, time.monotonic() - start)
+        cpu = max(cpu, cpu_seconds(server.process) - cpu_before)
     pipe.send({"wait_ms": round(wait * 1000, 1), "cpu_ms": round(cpu * 1000, 1)})
 
 
 def measure(binary, prepare, options):
-    with Server(binary, options.threads, options.scale) as server:
+    with Cluster("a", binary=binary, auth=True, arguments=[f"--threads={options.threads}"]) as cluster:
+        server = Server(cluster, options.scale)
         action = prepare(server)
         server.settle(0.2)
         pipe, other_end = multiprocessing.Pipe()
@@ -310,8 +283,7 @@ def measure(binary, prepare, options):
 
 
 def summarize(runs):
-    values = {key: [run[key] for run in runs] for key in runs[0]}
-    return {key: {"median": round(statistics.median(it), 1), "min": min(it), "max": max(it)} for key, it in values.items()}
+    return {key: spread([run[key] for run in runs]) for key in runs[0]}
 
 
 def main():
@@ -321,7 +293,9 @@ def main():
     parser.add_argument("baseline")
     parser.add_argument("candidate")
     parser.add_argument("--rounds", type=int, default=5, help="default: 5")
-    parser.add_argument("--rows", type=lambda names: names.split(","), default=list(ROWS), help="default: all but the last two")
+    parser.add_argument(
+        "--rows", type=lambda names: names.split(","), default=list(ROWS), help="default: all but the last two"
+    )
     parser.add_argument("--scale", type=float, default=1, help="the fraction of the objects to create; default: 1")
     parser.add_argument("--threads", type=int, default=1, help="of the server; default: 1")
     parser.add_argument("--reads", action="store_true", help="the other tenant lists its queues instead of sending")
@@ -331,8 +305,8 @@ def main():
 
     builds = ["baseline", "candidate"]
     runs = {(row, build): [] for row in options.rows for build in builds}
-    for number, row in itertools.product(range(options.rounds), options.rows):
-        for build in reversed(builds) if number % 2 else builds:
+    for number, order in enumerate(alternating(builds, options.rounds)):
+        for row, build in itertools.product(options.rows, order):
             runs[row, build].append(measure(getattr(options, build), rows[row][1], options))
             print(f"round {number + 1}, {row}, {build}: {runs[row, build][-1]}", file=sys.stderr)
 

@@ -2,15 +2,16 @@
 """Compares two builds of the server in alternation: the cost of light traffic, memory, latency and throughput.
 
     benches/peers/setup.sh build mqtt
-    benches/builds.py OLD NEW [--wheels OLD_WHEEL [NEW_WHEEL]] [--rows ROW,...] [--rounds N]
+    benches/regressions/builds.py OLD NEW [--wheels OLD_WHEEL [NEW_WHEEL]] [--rows ROW,...] [--rounds N]
 
-`tasks`, `result`, `qos0`, `retained` and `empty` are the workloads of quiet.py. `mqtt-idle` is mqtt_idle.py with 10,000
-connections to one server. The other rows are workloads of benches/peers, and `fanout` has a window of 1.
+`tasks`, `result`, `qos0`, `retained` and `empty` are the workloads of cost/quiet.py. `mqtt-idle` is mqtt/idle.py with
+10,000 connections to one server. The other rows are workloads of benches/peers, and `fanout` has a window of 1.
 
 `tasks` and `result` need pydantic and the Python client: a wheel for each build, one for both, or the installed one.
 
-Prints one JSON object per measurement, then a table. A ratio is NEW / OLD within one round. The targets apply when OLD
-is release 0.2.0. Exits with 1 if a measurement failed, but not for a missed target.
+Prints one JSON object per measurement, then a table. A ratio is NEW / OLD within one round. The target is that NEW is
+at most 10 % worse than OLD, which is usually the last release. Exits with 1 if a measurement failed, but not for a
+missed target.
 """
 
 import argparse
@@ -22,9 +23,11 @@ import statistics
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import NamedTuple
 
-from cluster import ROOT, report
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from common import REPOSITORY, alternating, report, summary
 from peers.generator import generate
 from peers.table import field, number, print_table
 
@@ -41,27 +44,27 @@ class Figure(NamedTuple):
 SATURATED = [Figure("messages/s", "completed_per_s", at_least=0.9), Figure("server CPU, µs", "cpu_us", at_most=1.1)]
 ROWS = {
     "tasks": [
-        Figure("server CPU, µs", "cpu_us", at_most=0.5),
-        Figure("bytes written", "written_bytes", at_most=0.7),
+        Figure("server CPU, µs", "cpu_us", at_most=1.1),
+        Figure("bytes written", "written_bytes", at_most=1.1),
         Figure("log entries", "entries"),
         Figure("enqueue p50, µs", "enqueue_p50_us"),
     ],
     "w3": [
-        Figure("server CPU, µs", "cpu_us", at_most=0.5),
-        Figure("publish ack p50, µs", "confirm.p50_us", at_most=1),
-        Figure("publish ack p99, µs", "confirm.p99_us", at_most=1),
-        Figure("delivery p50, µs", "e2e.p50_us", at_most=1),
-        Figure("delivery p99, µs", "e2e.p99_us", at_most=1),
+        Figure("server CPU, µs", "cpu_us", at_most=1.1),
+        Figure("publish ack p50, µs", "confirm.p50_us", at_most=1.1),
+        Figure("publish ack p99, µs", "confirm.p99_us", at_most=1.1),
+        Figure("delivery p50, µs", "e2e.p50_us", at_most=1.1),
+        Figure("delivery p99, µs", "e2e.p99_us", at_most=1.1),
     ],
-    "w2": [Figure("publish ack p50, µs", "confirm.p50_us", at_most=0.75), Figure("delivery p50, µs", "e2e.p50_us")],
-    "fanout": [Figure("deliveries/s", "delivered_per_s", at_least=2.5), Figure("server CPU, µs", "cpu_us")],
+    "w2": [Figure("publish ack p50, µs", "confirm.p50_us", at_most=1.1), Figure("delivery p50, µs", "e2e.p50_us")],
+    "fanout": [Figure("deliveries/s", "delivered_per_s", at_least=0.9), Figure("server CPU, µs", "cpu_us")],
     "qos0": [
-        Figure("bytes written, one subscriber", "written_bytes", at_most=0.01),
-        Figure("bytes written, no subscriber", "written_bytes_without_subscriber", at_most=0.01),
+        Figure("bytes written, one subscriber", "written_bytes", at_most=1.1),
+        Figure("bytes written, no subscriber", "written_bytes_without_subscriber", at_most=1.1),
     ],
-    "retained": [Figure("bytes written", "written_bytes", at_most=0.15)],
-    "empty": [Figure("RSS, MiB", "rss_mib", at_most=0.6)],
-    "mqtt-idle": [Figure("RSS per connection, KiB", "kib_per_client", at_most=0.6)],
+    "retained": [Figure("bytes written", "written_bytes", at_most=1.1)],
+    "empty": [Figure("RSS, MiB", "rss_mib", at_most=1.1)],
+    "mqtt-idle": [Figure("RSS per connection, KiB", "kib_per_client", at_most=1.1)],
     "w1": SATURATED,
     "w7": SATURATED,
     "batch": SATURATED,
@@ -72,15 +75,18 @@ ROWS = {
         Figure("peak RSS, MiB", "peak_rss_mb", at_most=1.1),
         Figure("disk, MiB", "disk_mb", at_most=1.1),
     ],
-    "result": [Figure("enqueue to result p50, µs", "p50_us", at_most=1.1), Figure("enqueue to result p99, µs", "p99_us")],
+    "result": [
+        Figure("enqueue to result p50, µs", "p50_us", at_most=1.1),
+        Figure("enqueue to result p99, µs", "p99_us"),
+    ],
 }
 # These rows count bytes and mostly sleep, so they all run at once, for both builds.
 UNTIMED = {"qos0", "retained", "mqtt-idle"}
 
 
 def run_script(binary, script, *arguments):
-    command = [sys.executable, ROOT / "benches" / script, *arguments]
-    run = subprocess.run(command, env={**os.environ, "RESTANTE_BINARY": os.path.abspath(binary)}, stdout=subprocess.PIPE)
+    command = [sys.executable, REPOSITORY / "benches" / script, *arguments]
+    run = subprocess.run(command, env={**os.environ, "RESTANTE": os.path.abspath(binary)}, stdout=subprocess.PIPE)
     if run.returncode:
         raise RuntimeError(f"{script} exited with {run.returncode}")
     return json.loads(run.stdout)
@@ -90,11 +96,11 @@ def run_row(row, binary, wheel):
     match row:
         case "tasks" | "result":
             os.sync()
-            return run_script(binary, "quiet.py", row, *(["--wheel", wheel] if wheel else []))
+            return run_script(binary, "cost/quiet.py", row, *(["--wheel", wheel] if wheel else []))
         case "qos0" | "retained" | "empty":
-            return run_script(binary, "quiet.py", row)
+            return run_script(binary, "cost/quiet.py", row)
         case "mqtt-idle":
-            return run_script(binary, "mqtt_idle.py", "10000", "1")
+            return run_script(binary, "mqtt/idle.py", "10000", "1")
         case "fanout":
             return generate(binary, "restante-mqtt", row, "--window", 1)
         case _:
@@ -116,21 +122,18 @@ def ratio(old, new):
     return new / old if old else math.inf
 
 
-def spread(values):
-    return f"{number(statistics.median(values))} ({number(min(values))} to {number(max(values))})"
-
-
 def cells(figure, old_results, new_results):
     if any("failed" in result for result in old_results + new_results):
         return ["", "", "", "failed"]
     old, new = ([result[figure.path] for result in results] for results in (old_results, new_results))
     ratios = list(map(ratio, old, new))
-    median, target = statistics.median(ratios), ""
+    median = statistics.median(ratios)
+    target = ""
     if figure.at_most:
         target = f"≤ {figure.at_most}: {'met' if median <= figure.at_most else 'missed'}"
     elif figure.at_least:
         target = f"≥ {figure.at_least}: {'met' if median >= figure.at_least else 'missed'}"
-    return [spread(old), spread(new), spread(ratios), target]
+    return [summary(old, number), summary(new, number), summary(ratios, number), target]
 
 
 def main():
@@ -154,9 +157,8 @@ def main():
         results[row, build].append(result)
         report(row, build=build, round=len(results[row, build]), **result)
 
-    for index in range(arguments.rounds):
-        # The builds take turns to go first, because a run may be slowed by the one before it.
-        runs = [(row, build) for row in rows for build in (reversed(builds) if index % 2 else builds)]
+    for order in alternating(builds, arguments.rounds):
+        runs = [(row, build) for row in rows for build in order]
         for row, build in runs:
             if row not in UNTIMED:
                 record(row, build, measure(row, *builds[build]))

@@ -2,7 +2,7 @@
 """Counts the instructions and system calls per message across three servers, and compares them with the recorded ones.
 
     cargo build --release -p restante
-    benches/counts.py [--record]         (set RESTANTE_BINARY to measure another build)
+    benches/regressions/counts.py [--record]         (set RESTANTE to measure another build)
 
 Each count is the median of three runs, because a single one can be 13% off. Exits with 1 if one exceeds that in
 counts.json by more than 10%. `--record` writes them to that file instead. Record after an optimization, so that it
@@ -16,22 +16,34 @@ Needs Python 3, valgrind and strace. Prints one JSON object per figure.
 
 import argparse
 import json
-import pathlib
 import platform
 import statistics
 import subprocess
+import sys
+from pathlib import Path
 
-from cluster import Cluster, report, result_of
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from common import Cluster, report
 
-RECORDED = pathlib.Path(__file__).with_suffix(".json")
+RECORDED = Path(__file__).with_suffix(".json")
 TOLERANCE = 1.10
 # The median of this workload varies by more than the tolerance on one build, so it is only shown.
 UNSTEADY = "w2"
 CALLGRIND = ["valgrind", "--tool=callgrind", "--read-inline-info=no"]
 STRACE = ["strace", "--daemonize", "-ff", "--raw=all", "--output=strace"]
 # These tools slow the servers down about fifty times. Stretch the timers so that periodic work does not dominate.
-SLOW_TIMERS = ["--threads", "1", "--heartbeat", "1s", "--election-timeout", "3s..4s", "--disk-stall-timeout", "60s",
-               "--checkpoint-interval-bytes", "4GiB"]
+SLOW_TIMERS = [
+    "--threads",
+    "1",
+    "--heartbeat",
+    "1s",
+    "--election-timeout",
+    "3s..4s",
+    "--disk-stall-timeout",
+    "60s",
+    "--checkpoint-interval-bytes",
+    "4GiB",
+]
 # The arguments of `restante bench`. They share a cluster, so a count depends on the workloads before it.
 WORKLOADS = {
     "w2": ["--singles", 500],
@@ -56,10 +68,10 @@ def system_calls(cluster):
 
 def per_message(tool, count):
     """Runs the workloads on one cluster under `tool`, and yields each with its `count` per delivered message."""
-    with Cluster(settings=SLOW_TIMERS, wrapper=tool) as cluster:
+    with Cluster(arguments=SLOW_TIMERS, wrapper=tool) as cluster:
         for workload, arguments in WORKLOADS.items():
             before = count(cluster)
-            result = result_of(cluster.bench(workload, *arguments, "--silence-timeout", "30s"))
+            result = cluster.bench(workload, *arguments, "--silence-timeout", "30s")
             yield workload, (count(cluster) - before) / result["delivered"]
 
 
@@ -87,7 +99,9 @@ def main():
     for workload, each in per_message(STRACE, system_calls):
         report(workload, system_calls=each)
     if slower:
-        raise SystemExit(f"more instructions than recorded in {', '.join(slower)}: find the cause, or run with --record")
+        raise SystemExit(
+            f"more instructions than recorded in {', '.join(slower)}: find the cause, or run with --record"
+        )
 
 
 if __name__ == "__main__":

@@ -2,7 +2,7 @@
 """Measures what light traffic costs, on new servers with default settings.
 
     cargo build --release -p restante
-    benches/quiet.py [WORKLOAD] [--wheel FILE] [--readings N]     (set RESTANTE_BINARY to measure another build)
+    benches/cost/quiet.py [WORKLOAD] [--wheel FILE] [--readings N]     (set RESTANTE to measure another build)
 
     tasks     Server CPU time, bytes written and log entries per job. One thread enqueues 1,500 tasks on three servers,
               one at a time and 200 a second, as a web application does. This is the default.
@@ -12,66 +12,42 @@
     retained  The same for 6 retained readings, one every 10 s, without a subscriber.
     empty     The largest RSS among three servers that have just become ready.
 
-`tasks` and `result` need the Python client, either installed or as --wheel, and pydantic. A checkpoint counts only if it
-falls within the run, so raise --readings for a long-term average. The temporary directory must be on a disk.
-Prints one JSON object.
+`tasks` and `result` need the Python client, either installed or as --wheel, and pydantic. A checkpoint counts only if
+it falls within the run, so raise --readings for a long-term average. The temporary directory must be on a disk. Prints
+one JSON object.
 """
 
 import argparse
 import contextlib
-import pathlib
-import re
 import socket
 import statistics
 import sys
 import tempfile
 import time
-import urllib.request
 import zipfile
+from pathlib import Path
 
-from cluster import Cluster, report
-from mqtt_idle import packet, string
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from common import Cluster, report
+from mqtt.devices import packet, string
 
-JOBS, JOBS_PER_SECOND = 1500, 200
+JOBS = 1500
+JOBS_PER_SECOND = 200
 ROUND_TRIPS = 1000
-TOPIC, READING = "home/kitchen/temperature", b"21.5"
+TOPIC = "home/kitchen/temperature"
+READING = b"21.5"
 # Keeps the writes that a new connection causes out of the measurement.
 SETTLE_SECONDS = 5
 TIMEOUT_SECONDS = 30
 
 
-def is_ready(address):
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    try:
-        with opener.open(f"http://{address}/health/ready", timeout=TIMEOUT_SECONDS):
-            return True
-    except OSError:
-        return False
-
-
-@contextlib.contextmanager
-def ready_cluster(names):
-    with Cluster(names) as cluster:
-        cluster.until("all servers", lambda _: all(map(is_ready, cluster.addresses)))
-        yield cluster
-
-
-def proc_values(cluster, file, key):
-    """The number after `key` in each server's /proc/PID/`file`."""
-    texts = (pathlib.Path(f"/proc/{process.pid}/{file}").read_text() for process in cluster.processes.values())
-    return [int(re.search(rf"^{key}:\s*(\d+)", text, re.MULTILINE)[1]) for text in texts]
-
-
 def written_bytes(cluster):
-    written = sum(proc_values(cluster, "io", "write_bytes"))
+    written = sum(cluster.proc_values("io", "write_bytes").values())
     if not written:
-        raise SystemExit(f"the kernel does not count writes to {cluster.directory}: set TMPDIR to a directory on a disk")
+        raise SystemExit(
+            f"the kernel does not count writes to {cluster.directory}: set TMPDIR to a directory on a disk"
+        )
     return written
-
-
-def cpu_seconds(cluster):
-    # These are the clock ids of `clock_getcpuclockid`, which Python lacks. The clocks include threads that have exited.
-    return sum(time.clock_gettime(~process.pid << 3 | 2) for process in cluster.processes.values())
 
 
 def paced(count, interval):
@@ -87,7 +63,8 @@ def noop_task(cluster, jobs):
     """Yields a task with a running worker, and a finished warm-up job. Checks at the end that `jobs` more have run."""
     import restante
 
-    application, done = restante.Tasks(restante.connect(",".join(cluster.addresses))), []
+    application = restante.Tasks(restante.connect(cluster.servers))
+    done = []
 
     @application.task(name="noop")
     def noop(number: int) -> None:
@@ -102,15 +79,17 @@ def noop_task(cluster, jobs):
 
 
 def tasks():
-    with ready_cluster("abc") as cluster, noop_task(cluster, JOBS) as (noop, first):
-        cpu, written, waits = cpu_seconds(cluster), written_bytes(cluster), []
+    with Cluster("abc") as cluster, noop_task(cluster, JOBS) as (noop, first):
+        cpu = sum(cluster.cpu_seconds().values())
+        written = written_bytes(cluster)
+        waits = []
         for number in paced(JOBS, 1 / JOBS_PER_SECOND):
             sent = time.monotonic()
             last = noop.enqueue(number)
             waits.append(time.monotonic() - sent)
         last.result(timeout=TIMEOUT_SECONDS)
         return {
-            "cpu_us": 1e6 * (cpu_seconds(cluster) - cpu) / JOBS,
+            "cpu_us": 1e6 * (sum(cluster.cpu_seconds().values()) - cpu) / JOBS,
             "written_bytes": (written_bytes(cluster) - written) / JOBS,
             # The bits of an id above the lowest 16 are the index of its log entry.
             "entries": ((last.id >> 16) - (first.id >> 16)) / JOBS,
@@ -119,7 +98,7 @@ def tasks():
 
 
 def result():
-    with ready_cluster("abc") as cluster, noop_task(cluster, ROUND_TRIPS) as (noop, _):
+    with Cluster("abc") as cluster, noop_task(cluster, ROUND_TRIPS) as (noop, _):
         waits = []
         for number in range(ROUND_TRIPS):
             sent = time.monotonic()
@@ -138,7 +117,7 @@ def expect(client, expected):
 
 def connect(cluster, name):
     """Opens a clean session of MQTT 3.1.1."""
-    host, port = cluster.addresses[0].split(":")
+    host, port = cluster.addresses["a"].split(":")
     client = socket.create_connection((host, int(port)), TIMEOUT_SECONDS)
     # A Keep Alive of 0 needs no pings.
     client.sendall(packet(0x10, string("MQTT") + b"\x04\x02\x00\x00" + string(name)))
@@ -164,7 +143,7 @@ def written_per_reading(cluster, sensor, publish, readings, interval):
 
 def qos0(readings):
     publish = packet(0x30, string(TOPIC) + READING)
-    with ready_cluster("a") as cluster, connect(cluster, "sensor") as sensor:
+    with Cluster("a") as cluster, connect(cluster, "sensor") as sensor:
         unsubscribed = written_per_reading(cluster, sensor, publish, readings, 0.5)
         with subscribe(cluster) as display:
             subscribed = written_per_reading(cluster, sensor, publish, readings, 0.5)
@@ -174,7 +153,7 @@ def qos0(readings):
 
 def retained(readings):
     publish = packet(0x31, string(TOPIC) + READING)
-    with ready_cluster("a") as cluster, connect(cluster, "sensor") as sensor:
+    with Cluster("a") as cluster, connect(cluster, "sensor") as sensor:
         written = written_per_reading(cluster, sensor, publish, readings, 10)
         with subscribe(cluster) as display:
             expect(display, publish)
@@ -182,8 +161,8 @@ def retained(readings):
 
 
 def empty():
-    with ready_cluster("abc") as cluster:
-        return {"rss_mib": max(proc_values(cluster, "status", "VmRSS")) / 1024}
+    with Cluster("abc") as cluster:
+        return {"rss_mib": max(cluster.proc_values("status", "VmRSS").values()) / 1024}
 
 
 def main():

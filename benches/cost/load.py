@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Measures server CPU time per message and latency against load, for Restante, NATS and Redis in alternation.
 
-    cargo build --release -p restante                        (or set RESTANTE_BINARY to measure another build)
+    cargo build --release -p restante                        (or set RESTANTE to measure another build)
     benches/peers/setup.sh
-    benches/load.py [--rounds N] [--seconds N] [--data FILE] [--chart docs/images/load.svg]
+    benches/cost/load.py [--rounds N] [--seconds N] [--data FILE] [--chart docs/images/load.svg]
 
 Each point is W3 of benches/peers on new servers that sync before the publish ack. The rate rises from 10 messages a
 second until a system is saturated, which means that it delivers less than 0.8 of that rate. Latency counts from when a
@@ -17,8 +17,11 @@ import argparse
 import json
 import os
 import statistics
+import sys
+from pathlib import Path
 
-from cluster import BINARY
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from common import RESTANTE
 from peers.generator import generate
 from peers.table import field, number, print_table
 
@@ -46,7 +49,7 @@ PANELS = ["cpu_us", "confirm.p50_us", "confirm.p99_us"]
 def measure(target, rate, seconds):
     run = {"target": target, "rate": rate, "seconds": max(seconds, MESSAGES_MIN // rate)}
     try:
-        result = generate(BINARY, target, "w3", "--rate", rate, "--seconds", run["seconds"])
+        result = generate(RESTANTE, target, "w3", "--rate", rate, "--seconds", run["seconds"])
     except RuntimeError as error:
         return {**run, "failed": str(error)}
     return {**run, **{path: round(field(result, path), 2) for path in FIGURES}, "version": result["version"]}
@@ -84,7 +87,7 @@ def draw(curves, file):
 
     pyplot.rcParams["svg.fonttype"] = "none"
     figure, panels = pyplot.subplots(1, len(PANELS), figsize=(11, 3.6), layout="constrained")
-    for panel, path in zip(panels, PANELS):
+    for panel, path in zip(panels, PANELS, strict=True):
         for label, points in curves.items():
             rates, values = ([point[key] for point in points] for key in ("e2e_per_s", path))
             (line,) = panel.loglog(rates, values, marker="o", label=label)
@@ -95,7 +98,9 @@ def draw(curves, file):
         panel.xaxis.set(major_formatter=ticker.EngFormatter(), minor_locator=ticker.NullLocator())
         panel.yaxis.set(major_formatter="{x:,.0f}", minor_formatter=ticker.NullFormatter())
         panel.grid(alpha=0.3)
-    figure.legend(*panels[0].get_legend_handles_labels(), loc="outside upper center", ncols=len(curves) + 1, frameon=False)
+    figure.legend(
+        *panels[0].get_legend_handles_labels(), loc="outside upper center", ncols=len(curves) + 1, frameon=False
+    )
     figure.savefig(file, metadata={"Date": None})
 
 

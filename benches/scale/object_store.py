@@ -2,12 +2,12 @@
 """Measures tiered topics and the continuous backup.
 
     cargo build --release -p restante
-    benches/object_store.py history [--gib N]     three servers with volumes of 1 GiB retain and replay a larger topic
-    benches/object_store.py replay [--rounds N]   a replay from SeaweedFS, against downloading the same objects
-    benches/object_store.py backup [--rounds N]   W1 with a continuous backup to a directory, against W1 without
+    benches/scale/object_store.py history [--gib N]     servers with volumes of 1 GiB retain and replay a larger topic
+    benches/scale/object_store.py replay [--rounds N]   a replay from SeaweedFS, against downloading the same objects
+    benches/scale/object_store.py backup [--rounds N]   W1 with a continuous backup to a directory, against W1 without
 
-It runs in namespaces of its own, and needs `ip`. `replay` also needs `weed`, from `micromamba install seaweedfs=4.18`. The
-volumes of `history` are in memory, and its store is a directory. Prints one JSON object per measurement.
+It runs in namespaces of its own, and needs `ip`. `replay` also needs `weed`, from `micromamba install seaweedfs=4.18`.
+The volumes of `history` are in memory, and its store is a directory. Prints one JSON object per measurement.
 """
 
 import argparse
@@ -20,8 +20,10 @@ import sys
 import tempfile
 import time
 import urllib.request
+from pathlib import Path
 
-from cluster import Cluster, report, result_of
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from common import NETWORK_ERRORS, Cluster, ratios, report, result_of, summary, wait_until
 
 MIB = 1 << 20
 PAYLOAD_BYTES = 256 << 10
@@ -29,8 +31,8 @@ REPLAY_MIB = 1024
 BUCKET = "http://127.0.0.1:8333/store"
 # As many as a server makes for one reader.
 DOWNLOADS = 4
-# The fourth argument is the server's name, and also its data directory.
-MOUNT_VOLUME = 'mkdir "$4" && mount -t tmpfs -o size=1g,mode=700 volume "$4" && exec "$@"'
+# Mounts a volume on the directory that is its first argument, and runs the others as a command.
+MOUNT_VOLUME = 'mkdir "$1" && mount -t tmpfs -o size=1g,mode=700 volume "$1" && shift && exec "$@"'
 
 
 def request(url, method="GET"):
@@ -38,26 +40,16 @@ def request(url, method="GET"):
         return response.read()
 
 
-def create_bucket():
-    deadline = time.monotonic() + 30
-    while True:
-        try:
-            return request(BUCKET, "PUT")
-        except OSError:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.2)
-
-
 def downloaded_bytes(cluster):
-    pages = "".join(request(f"http://{address}/metrics").decode() for address in cluster.addresses)
-    return sum(map(int, re.findall(r'restante_object_store_bytes_total\{direction="downloaded"\} (\d+)', pages)))
+    return sum(
+        cluster.metrics(name).get('object_store_bytes_total{direction="downloaded"}', 0) for name in cluster.names
+    )
 
 
 def fill_and_replay(cluster, mib, *more):
     """Starts to publish that many MiB of incompressible payloads to a new topic, and to read and verify them."""
     load = ["--payload", PAYLOAD_BYTES, "--backlog", mib * MIB // PAYLOAD_BYTES, "--senders", 4, "--max-in-flight", 8]
-    return cluster.bench("replay", *load, *more)
+    return cluster.running_bench("replay", *load, *more)
 
 
 def topic_objects(prefix):
@@ -75,18 +67,27 @@ def download(urls):
     return size / MIB / (time.monotonic() - start)
 
 
-def spread(values):
-    return f"{statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})"
+def wait_until_tiered(cluster, bench, prefix):
+    def is_tiered():
+        return bench.poll() is not None or sum(topic_objects(prefix).values()) >= 0.99 * REPLAY_MIB * MIB
+
+    cluster.wait_until("the topic is tiered", is_tiered, interval=1)
 
 
 def history(options, store):
     settings = ["--object-store", store, "--backup-retention", "off"]
-    with Cluster(settings=settings, wrapper=["unshare", "--mount", "sh", "-c", MOUNT_VOLUME, "sh"]) as cluster:
-        result = result_of(fill_and_replay(cluster, options.gib << 10))
-        report("a topic larger than the volumes", gib=result["drained"] * PAYLOAD_BYTES / (1 << 30),
-               from_store_gib=downloaded_bytes(cluster) / (1 << 30),
-               publish_mib_per_s=result["fill_per_s"] * PAYLOAD_BYTES / MIB,
-               replay_mib_per_s=result["drain_per_s"] * PAYLOAD_BYTES / MIB)
+    cluster = Cluster(arguments=settings)
+    for name in cluster.names:
+        cluster[name].wrapper = ["unshare", "--mount", "sh", "-c", MOUNT_VOLUME, "sh", str(cluster[name].data)]
+    with cluster, fill_and_replay(cluster, options.gib << 10) as bench:
+        result = result_of(bench)
+        report(
+            "a topic larger than the volumes",
+            gib=result["drained"] * PAYLOAD_BYTES / (1 << 30),
+            from_store_gib=downloaded_bytes(cluster) / (1 << 30),
+            publish_mib_per_s=result["fill_per_s"] * PAYLOAD_BYTES / MIB,
+            replay_mib_per_s=result["drain_per_s"] * PAYLOAD_BYTES / MIB,
+        )
 
 
 def replay(options, store):
@@ -98,16 +99,14 @@ def replay(options, store):
     # Without its IAM API, SeaweedFS accepts unsigned requests, which the download makes.
     command.append("-s3.iam=false")
     subprocess.Popen([*command, "-master.volumeSizeLimitMB=1024"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    create_bucket()
+    wait_until("SeaweedFS creates the bucket", lambda: request(BUCKET, "PUT") is not None, ignoring=NETWORK_ERRORS)
     os.environ.update(AWS_ENDPOINT_URL="http://127.0.0.1:8333", AWS_SKIP_SIGNATURE="true")
     rates = []
     for number in range(options.rounds):
         # The benchmark deletes its topic, but the servers are killed before they delete the objects.
         settings = ["--object-store", f"s3://store/{number}", "--local-topic-bytes", "1", "--backup-retention", "off"]
-        with Cluster(settings=settings) as cluster:
-            bench = fill_and_replay(cluster, REPLAY_MIB, "--pause", "40s")
-            while bench.poll() is None and sum(topic_objects(number).values()) < 0.99 * REPLAY_MIB * MIB:
-                time.sleep(1)
+        with Cluster(arguments=settings) as cluster, fill_and_replay(cluster, REPLAY_MIB, "--pause", "40s") as bench:
+            wait_until_tiered(cluster, bench, number)
             first = download(topic_objects(number))
             before = download(topic_objects(number))
             if downloaded_bytes(cluster) > MIB:
@@ -118,20 +117,29 @@ def replay(options, store):
         rates.append((replayed, statistics.mean([before, download(objects)]), first))
         for url in objects:
             request(url, "DELETE")
-    replayed, downloaded, first = zip(*rates)
-    report("replay from the store", replay_mib_per_s=spread(replayed), download_mib_per_s=spread(downloaded),
-           first_download_mib_per_s=spread(first), ratio=spread([one / other for one, other, _ in rates]))
+    replayed, downloaded, first = zip(*rates, strict=True)
+    report(
+        "replay from the store",
+        replay_mib_per_s=summary(replayed),
+        download_mib_per_s=summary(downloaded),
+        first_download_mib_per_s=summary(first),
+        ratio=summary(ratios(replayed, downloaded)),
+    )
 
 
 def backup(options, store):
     def w1(*settings):
-        with Cluster(settings=settings) as cluster:
-            return result_of(cluster.bench("w1"))["completed_per_s"]
+        with Cluster(arguments=settings) as cluster:
+            return cluster.bench("w1")["completed_per_s"]
 
     rates = [(w1("--object-store", f"{store}/{number}"), w1()) for number in range(options.rounds)]
-    with_backup, without = map(statistics.median, zip(*rates))
-    report("W1 with a continuous backup", with_backup_per_s=with_backup, without_per_s=without,
-           ratio=spread([one / other for one, other in rates]))
+    with_backup, without = map(statistics.median, zip(*rates, strict=True))
+    report(
+        "W1 with a continuous backup",
+        with_backup_per_s=with_backup,
+        without_per_s=without,
+        ratio=summary([one / other for one, other in rates]),
+    )
 
 
 def main():

@@ -1,0 +1,41 @@
+#!/usr/bin/env python3
+"""Measures the memory that an idle MQTT connection takes.
+
+    cargo build --release -p restante
+    benches/mqtt/idle.py [CONNECTIONS [SERVERS]]     (default: what the limit of open files allows, up to 25,000; and 3)
+
+Every client has a persistent session and one subscription, and has received and published one message at QoS 1. All
+connect to the first server, so the others show the part that is replicated state. Memory is the growth of
+the anonymous RSS, which does not include the kernel's sockets. Needs only Python 3. Prints one JSON object per server.
+"""
+
+import sys
+from pathlib import Path
+from string import ascii_lowercase
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from common import Cluster, raise_open_file_limit, report
+from mqtt.devices import GROUP, connect_group, settled_kib
+
+
+def main():
+    files = raise_open_file_limit()
+    count = int(sys.argv[1]) if sys.argv[1:] else min(files - 1000, 25_000)
+    servers = int(sys.argv[2]) if sys.argv[2:] else 3
+    with Cluster(ascii_lowercase[:servers], arguments=[f"--connections={count + GROUP}"]) as cluster:
+        clients = connect_group(cluster.addresses["a"], 0)
+        before = settled_kib(cluster)
+        while len(clients) < count:
+            clients += connect_group(cluster.addresses["a"], len(clients))
+        for name, after in settled_kib(cluster).items():
+            report(
+                f"server {name}",
+                connections=len(clients) if name == "a" else 0,
+                sessions=len(clients),
+                rss_mib=after / 1024,
+                kib_per_client=(after - before[name]) / (len(clients) - GROUP),
+            )
+
+
+if __name__ == "__main__":
+    main()
