@@ -13,7 +13,7 @@ cd clients/python
 
 cargo fmt --check
 sources=(. ../../tests/harness ../../examples/{python,applications} ../../tests/interop/{workers,applications})
-sources+=(../../tests/applications/{fleet,wagtail} ../../benches/peers/*.py ../../benches/peers/tasks)
+sources+=(../../tests/applications/{fleet,wagtail} ../../benches/common.py ../../benches/*/)
 ruff check --quiet --config pyproject.toml "${sources[@]}"
 ruff format --quiet --check --config pyproject.toml "${sources[@]}"
 
