@@ -6,7 +6,7 @@ need_program ps procps
 need_chromium
 need_node jest@30.5.2 jest-environment-jsdom@30.5.2
 cd clients/typescript
-npm ci --loglevel error --no-audit --no-fund --ignore-scripts
+npm ci --loglevel error --no-audit --no-fund --ignore-scripts --prefer-offline
 npm run --silent build
 npm run --silent check
 # Sentry's SDK must not reach the network.
