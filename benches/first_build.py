@@ -37,7 +37,8 @@ ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.sta
 
 def run(command, directory):
     """Runs a command, and returns its CPU and elapsed seconds. Exits with its output if it fails."""
-    before, start = resource.getrusage(resource.RUSAGE_CHILDREN), time.monotonic()
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    start = time.monotonic()
     ran = subprocess.run(command, cwd=directory, env=ENVIRONMENT, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
                          stderr=subprocess.STDOUT, text=True)
     after = resource.getrusage(resource.RUSAGE_CHILDREN)

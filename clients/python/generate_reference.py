@@ -78,7 +78,8 @@ def signature(name: str, node: ast.stmt) -> str:
 
 def members(file: Path, node: ast.ClassDef, public: set[str]) -> tuple[list[str], dict[str, tuple[ast.stmt, str]]]:
     """Returns the public bases of a class, and its members together with those of its other bases."""
-    bases, found = [], {name: (member, text) for name, member, text in definitions(node.body)}
+    bases = []
+    found = {name: (member, text) for name, member, text in definitions(node.body)}
     for base in (ast.unparse(it).split("[")[0].split(".")[-1] for it in node.bases):
         if base in public:
             bases.append(base)

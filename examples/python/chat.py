@@ -20,7 +20,8 @@ import restante.aio
 
 
 async def typed_lines() -> AsyncIterator[str]:
-    loop, lines = asyncio.get_running_loop(), asyncio.Queue[str]()
+    loop = asyncio.get_running_loop()
+    lines = asyncio.Queue[str]()
 
     def read() -> None:
         # Not `sys.stdin`, whose lock would be held when the program exits.

@@ -13,7 +13,8 @@ from datetime import timedelta
 import restante
 
 with restante.connect() as client:
-    orders, invoices = client.topic("python-orders"), client.queue("python-invoices")
+    orders = client.topic("python-orders")
+    invoices = client.queue("python-invoices")
     orders.retain(max_age=timedelta(days=7))
     invoices.create()
     for product, count in [("chair", 3), ("table", 1), ("chair", 2)]:

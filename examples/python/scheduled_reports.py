@@ -19,7 +19,8 @@ async def write_report(job: restante.aio.Job) -> None:
 
 async def main() -> None:
     async with restante.aio.connect() as client:
-        reports, schedule = client.queue("python-reports"), client.schedule("python-sales-report")
+        reports = client.queue("python-reports")
+        schedule = client.schedule("python-sales-report")
         # Both calls are safe at the start of every process. A daily report would have `cron="0 9 * * *"`.
         await reports.create()
         await schedule.put(reports, {"report": "sales"}, cron="* * * * * *", zone="Europe/Paris", overlap="skip")

@@ -41,7 +41,8 @@ class Cluster(harness.Cluster):
     @contextmanager
     def python(self, *arguments: str | Path) -> Iterator["Program"]:
         """Runs Python with the environment for this cluster."""
-        pipe, command = subprocess.PIPE, [sys.executable, *arguments]
+        pipe = subprocess.PIPE
+        command = [sys.executable, *arguments]
         with subprocess.Popen(
             command,
             stdin=pipe,
@@ -66,7 +67,10 @@ class Program:
 
     def __init__(self, process: subprocess.Popen[str]) -> None:
         assert process.stdin and process.stdout and process.stderr
-        self.process, self.input, self._output, self._errors = process, process.stdin, process.stdout, process.stderr
+        self.process = process
+        self.input = process.stdin
+        self._output = process.stdout
+        self._errors = process.stderr
         self.errors = ""
 
     def line(self) -> str:

@@ -35,7 +35,9 @@ def test_concurrent_sends_keep_their_order(cluster: Cluster, inbox: Inbox) -> No
 
 def test_cancelled_receives_lose_nothing(cluster: Cluster, queue: Queue) -> None:
     async def scenario(client: aio.Client) -> None:
-        jobs, received, cancelled = client.queue(queue.name), [], 0
+        jobs = client.queue(queue.name)
+        received = []
+        cancelled = 0
         async with jobs.consume() as consumer, client.producer() as producer:
             for number in range(200):
                 receiving = asyncio.create_task(consumer.receive())
@@ -95,7 +97,8 @@ def test_cancelled_worker_finishes_or_releases_its_jobs(cluster: Cluster, queue:
         queue.send(payload)
 
     async def scenario(client: aio.Client) -> None:
-        started, may_finish = asyncio.Barrier(3), asyncio.Event()
+        started = asyncio.Barrier(3)
+        may_finish = asyncio.Event()
 
         async def handle(job: aio.Job) -> None:
             await started.wait()
@@ -117,7 +120,8 @@ def test_cancelled_worker_finishes_or_releases_its_jobs(cluster: Cluster, queue:
 
 def test_handler_is_cancelled_with_its_job_and_at_its_timeout(cluster: Cluster, queue: Queue) -> None:
     async def scenario(client: aio.Client) -> None:
-        jobs, events = client.queue(queue.name), asyncio.Queue[str | None]()
+        jobs = client.queue(queue.name)
+        events = asyncio.Queue[str | None]()
 
         async def hang(job: aio.Job) -> None:
             events.put_nowait("started")

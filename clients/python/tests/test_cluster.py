@@ -82,7 +82,8 @@ def test_status_and_cluster_settings(cluster: Cluster, client: Client) -> None:
 
 def test_backups(cluster: Cluster, client: Client, queue: Queue, tmp_path: Path) -> None:
     queue.send("needle-in-the-backup")
-    file, progress = tmp_path / "backup", list[int]()
+    file = tmp_path / "backup"
+    progress = list[int]()
     summary = client.admin.save_backup(file, progress.append)
     assert summary.file_bytes == file.stat().st_size and progress == sorted(progress) != []
     assert summary.cluster == client.admin.status().cluster

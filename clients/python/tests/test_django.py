@@ -157,7 +157,8 @@ def test_task_is_enqueued_at_the_commit_under_the_id_it_had(events: list[tuple[s
     value = ["before"]
     with transaction.atomic():
         result = note.enqueue(value)
-        id, value[0] = result.id, "after"
+        id = result.id
+        value[0] = "after"
         assert (received(), len(events), bool(result.enqueued_at)) == (0, 0, False)
         with pytest.raises(TaskResultDoesNotExist):
             result.refresh()
@@ -200,7 +201,8 @@ def test_job_of_another_program_keeps_its_place(work: Callable[[], None]) -> Non
 
 def test_options_of_a_job() -> None:
     keyed = with_options(note, key="k", headers={"tenant": "7"}, idempotency_key="once").using(priority=50)
-    first, second = keyed.enqueue(1), keyed.enqueue(1)
+    first = keyed.enqueue(1)
+    second = keyed.enqueue(1)
     (job,) = backend().tasks.client.queue("default").peek()
     assert (job.key, job.headers["tenant"], note.get_result(first.id).id) == ("k", "7", second.id)
 
@@ -397,7 +399,9 @@ def test_another_program_enqueues(work: Callable[[], None], restante_client: res
 def test_another_program_serves(restante_client: restante.Client) -> None:
     results = [add.enqueue(1, 2), add.enqueue(0, 0), add.enqueue(3, 4)]
     with restante_client.queue("mail").consume() as jobs:
-        first, second, third = jobs.receive(), jobs.receive(), jobs.receive()
+        first = jobs.receive()
+        second = jobs.receive()
+        third = jobs.receive()
         assert (first.headers["task"], first.json()) == ("django_project.tasks.add", {"a": 1, "b": 2})
         assert add.get_result(results[0].id).status == "RUNNING"
         first.complete(3)
@@ -517,7 +521,8 @@ def test_flow_is_enqueued_at_the_commit(work: Callable[[], None], is_async: bool
 @pytest.mark.parametrize("method", ["enqueue", "aenqueue", "enqueue_many", "aenqueue_many"])
 def test_prepared_call_is_enqueued_at_the_commit(work: Callable[[], None], method: str) -> None:
     def enqueue() -> Any:
-        call, is_batch = prepare(note, 1), method.endswith("many")
+        call = prepare(note, 1)
+        is_batch = method.endswith("many")
         function = getattr(backend().tasks if is_batch else call, method)
         function = async_to_sync(function) if method.startswith("a") else function
         return function([call]).pop() if is_batch else function()

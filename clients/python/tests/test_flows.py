@@ -41,7 +41,8 @@ class App:
 
     def __init__(self, client: Client, name: str) -> None:
         self.tasks = tasks = Tasks(client)
-        self.queue, self.adding = tasks.queue(name), tasks.queue(f"{name}-add", result_ttl=None)
+        self.queue = tasks.queue(name)
+        self.adding = tasks.queue(f"{name}-add", result_ttl=None)
         self.is_down = True
         self.add = tasks.task(name="add", queue=self.adding.name)(add)
         self.total = tasks.task(name="total", queue=name)(total)
@@ -68,7 +69,8 @@ def app(idle: App) -> Iterator[App]:
 
 
 def test_steps_must_fit(idle: App) -> None:
-    tasks, one = idle.tasks, idle.add.prepare(0)
+    tasks = idle.tasks
+    one = idle.add.prepare(0)
     assert_type(idle.half.step(), Step[int, Decimal])
     assert_type(one.then(idle.half.step()), Flow[Decimal])
     assert_type(tasks.chain(one, idle.add.step(b=2), idle.half.step()), Flow[Decimal])
@@ -96,7 +98,9 @@ def test_steps_must_fit(idle: App) -> None:
 
 @pytest.mark.parametrize("key", [None, "key"])
 def test_nested_flows(app: App, key: str | None) -> None:
-    group, one, inc = app.tasks.group, app.add.prepare(0), app.add.step()
+    group = app.tasks.group
+    one = app.add.prepare(0)
+    inc = app.add.step()
     empty: Flow[list[int]] = group([])
     both = group([inc, inc.then(inc)])
     cases: list[tuple[Flow[Any], object]] = [
@@ -129,7 +133,9 @@ def test_results_are_typed_and_read_in_pages(app: App) -> None:
 def test_failure_names_its_cause_and_a_retry_continues(app: App) -> None:
     members = [app.add.prepare(0), app.flaky.prepare().then(app.add.step())]
     chord = app.tasks.chord(members, app.total.step())
-    waiting, failed, unfit = chord.enqueue(), chord.enqueue(on_failure="fail"), chord.enqueue(on_failure="run")
+    waiting = chord.enqueue()
+    failed = chord.enqueue(on_failure="fail")
+    unfit = chord.enqueue(on_failure="run")
     for handle in waiting, failed:
         with pytest.raises(JobFailedError, match=r"\(task flaky\) failed: ConnectionError: down"):
             handle.result()
@@ -151,7 +157,8 @@ def test_cancel_releases_nothing(idle: App, monkeypatch: pytest.MonkeyPatch) -> 
     assert handle.progress().states == {"ready": 1, "waiting": 5}
     with pytest.raises(TimeoutError, match="waiting for its dependencies"):
         handle.result(timeout=0)
-    request, ready = FlowReader._request, set[int]()
+    request = FlowReader._request
+    ready = set[int]()
 
     def watch(reader: FlowReader, name: str, *arguments: object) -> object:
         ready.update(job.id for job in idle.queue.jobs(state="ready"))
@@ -166,7 +173,8 @@ def test_cancel_releases_nothing(idle: App, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_partly_sent_flow_times_out_or_is_resumed(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
-    chord, send = app.tasks.chord(map(app.add.prepare, range(5)), app.echo.step()), flow_sending._send_round
+    chord = app.tasks.chord(map(app.add.prepare, range(5)), app.echo.step())
+    send = flow_sending._send_round
 
     def die_halfway(producer: Any, nodes: Any) -> None:
         send(producer, nodes[:2])
@@ -207,7 +215,8 @@ def test_step_waits_for_the_flow_that_its_dependency_has_returned(idle: App) -> 
         with idle.tasks.background_worker([idle.adding.name]):
             assert (handle.result(), later.result(), spread.enqueue(2).result()) == (6, "later", [1, 2])
     assert idle.total.handle(handle.last.id).info().attempts == 0
-    flow, job = idle.tasks.group([idle.add.prepare(1)]), FakeJob()._inner
+    flow = idle.tasks.group([idle.add.prepare(1)])
+    job = FakeJob()._inner
     assert flow._enqueue_after(job) == flow._enqueue_after(job)
 
 
@@ -225,7 +234,8 @@ def test_step_never_runs_without_its_input(app: App) -> None:
 
 
 def test_result_waits_through_an_outage(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
-    handle, poll = app.add.prepare(1).then(app.echo.step()).enqueue(), restante.JobHandle._poll
+    handle = app.add.prepare(1).then(app.echo.step()).enqueue()
+    poll = restante.JobHandle._poll
     errors = [restante.UnreachableError(), restante.TimedOutError()]
 
     def fail_at_first(job: restante.JobHandle, timeout: float) -> restante.JobInfo:

@@ -128,7 +128,8 @@ def test_inbox_messages_are_retried_and_dead_lettered(client: Client, inbox: Inb
     inbox.send("poison")
     inbox.send("fine")
     with inbox.consume() as messages:
-        poison, fine = messages.receive(), messages.receive()
+        poison = messages.receive()
+        fine = messages.receive()
         fine.ack_and_send((queue, "result"))
         poison.release()
         messages.receive().postpone(0.001)
@@ -149,7 +150,8 @@ def test_second_consumer_fences_the_first(inbox: Inbox) -> None:
 
 
 def test_inbox_management(client: Client, name: str) -> None:
-    registration, inbox = client.register(name), client.inbox(name)
+    registration = client.register(name)
+    inbox = client.inbox(name)
     inbox.configure(overflow="drop_oldest", max_bytes=1 << 20, retain_messages=5, retain_for=60)
     with client.producer() as producer:
         producer.send_batch(inbox, map(str, range(1200)))

@@ -151,7 +151,8 @@ def test_consumer_returns_its_prefetched_jobs(queue: Queue) -> None:
 def test_worker_that_polls_over_http_is_listed(cluster: Cluster, queue: Queue) -> None:
     queue.send("x")
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    url, body = f"http://{cluster.servers}/v1/queues/{queue.name}/receive", b'{"name": "node", "pid": 7}'
+    url = f"http://{cluster.servers}/v1/queues/{queue.name}/receive"
+    body = b'{"name": "node", "pid": 7}'
     opener.open(urllib.request.Request(url, body, {"Content-Type": "application/json"})).close()
     info = queue.info()
     assert [(poller.name, poller.pid, poller.in_flight) for poller in info.pollers] == [("node", 7, 1)]

@@ -8,14 +8,16 @@ from support import Cluster, eventually
 import restante
 from restante.tasks import _declarations
 
-DAILY, MONTHLY = "0 3 * * *", "0 3 1 * *"
+DAILY = "0 3 * * *"
+MONTHLY = "0 3 1 * *"
 
 
 class Shop:
     """The releases of an application, in a queue of its own."""
 
     def __init__(self, client: restante.Client, name: str) -> None:
-        self.client, self.name = client, name
+        self.client = client
+        self.name = name
 
     def release(self, schedules: dict[str, str], limit: int | None = None, **options: Any) -> restante.Tasks:
         tasks = restante.Tasks(self.client, **{"application": self.name, **options})
@@ -61,7 +63,8 @@ def test_rollback_restores_what_a_release_omitted_and_undoes_what_it_added(
     shop: Shop, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_declarations, "CHECK_SECONDS", 0.05)
-    old, new = {"billing": DAILY, "retired": DAILY}, {"billing": MONTHLY, "added": DAILY}
+    old = {"billing": DAILY, "retired": DAILY}
+    new = {"billing": MONTHLY, "added": DAILY}
     with shop.release(old, release="1").background_worker(), shop.release(new, 5, release="2").background_worker():
         assert shop.state() == (new, 5)
         info = shop.schedule("retired").info()
@@ -76,7 +79,8 @@ def test_rollback_restores_what_a_release_omitted_and_undoes_what_it_added(
 
 
 def test_what_others_made_stays(shop: Shop) -> None:
-    queue, blog = shop.client.queue(shop.name), f"{shop.name}-blog"
+    queue = shop.client.queue(shop.name)
+    blog = f"{shop.name}-blog"
     shop.start({"edited": DAILY, "held": DAILY, "resumed": DAILY}, 5)
     shop.start({"digest": DAILY}, application=blog)
     with pytest.raises(restante.RejectedError, match=f"of {shop.name} declares another schedule"):

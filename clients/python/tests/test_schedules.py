@@ -39,7 +39,8 @@ def test_interval_schedule_sends_each_occurrence(client: Client, queue: Queue, n
     schedule.put(queue, every=1, missed="all")
     assert (schedule.info().every, schedule.info().cron) == (timedelta(seconds=1), None)
     with queue.consume() as jobs:
-        first, second = jobs.receive(), jobs.receive()
+        first = jobs.receive()
+        second = jobs.receive()
     schedule.delete()
     earlier, later = (datetime.fromisoformat(job.headers["schedule-time"]) for job in [first, second])
     assert (first.headers["schedule-name"], later - earlier) == (name, timedelta(seconds=1))

@@ -41,7 +41,8 @@ def test_bad_filter_is_named(queue: Queue, wrong: dict[str, Any]) -> None:
 def test_details_and_statistics(client: Client, queue: Queue) -> None:
     (job,) = client.find_job(queue.send("7", headers={"task": "divide"}).id)
     queue.work(lambda _: 1 / 0, max_jobs=2, name="divider")
-    details, (stats,) = job.details(), queue.task_stats()
+    details = job.details()
+    (stats,) = queue.task_stats()
     assert (details.task, details.arguments, details.state) == ("divide", b"7", "dead_lettered")
     assert [(str(it.worker)[:8], str(it.error)[:4]) for it in details.history] == [("divider@", "Zero")] * 2
     assert (stats.failed, stats.dead_lettered, sum(stats.running.buckets.values())) == (2, 1, 2)
@@ -78,7 +79,8 @@ def test_unique_key_of_a_task(client: Client, name: str) -> None:
 
 
 def test_unique_key_leaves_out_default_values(client: Client, name: str) -> None:
-    tasks, missing = Tasks(client), object()
+    tasks = Tasks(client)
+    missing = object()
 
     @tasks.task(queue=name, unique="until_ended")
     def load(id: int, force: int | bool = False, ids: frozenset[int] = frozenset([8, 1]), extra: Any = missing) -> None:

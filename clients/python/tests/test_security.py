@@ -45,7 +45,9 @@ def test_every_kind_of_credential(
     assert token.secret not in repr(token)
     secure_cluster.run("cert", "issue", "client", name, "--dir", secure_cluster.init_directory)
     files = secure_cluster.init_directory
-    ca, cert, key = files / "server-ca.pem", files / f"clients/{name}.pem", files / f"clients/{name}.key"
+    ca = files / "server-ca.pem"
+    cert = files / f"clients/{name}.pem"
+    key = files / f"clients/{name}.key"
     monkeypatch.setenv("RESTANTE_TOKEN", token.secret)
     ways: list[dict[str, object]] = [
         {},
@@ -80,7 +82,8 @@ def test_environment_supplies_what_is_not_given(
 
 
 def test_permissions_and_revocation(secure_cluster: Cluster, admin: Client, name: str) -> None:
-    access, expiry = admin.access, datetime(2100, 1, 1, tzinfo=UTC)
+    access = admin.access
+    expiry = datetime(2100, 1, 1, tzinfo=UTC)
     admin.queue(name).create()
     access.create_role(name, f"consume queue:{name}")
     access.create_user(name, [name])

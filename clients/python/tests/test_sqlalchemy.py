@@ -34,7 +34,9 @@ class Application:
     """Its outbox sends only when it is flushed."""
 
     def __init__(self, url: str, client: restante.Client) -> None:
-        self.url, self.engine, self.tasks = url, sa.create_engine(url), restante.Tasks(client)
+        self.url = url
+        self.engine = sa.create_engine(url)
+        self.tasks = restante.Tasks(client)
         self.outbox = Outbox(self.tasks, self.engine, sa.MetaData(), relay=False)
         self.outbox.table.drop(self.engine, checkfirst=True)
         self.outbox.table.create(self.engine)
@@ -176,7 +178,8 @@ def test_hopeless_rows_stay(app: Application) -> None:
 
 def test_own_idempotency_key(app: Application) -> None:
     call = app.call(1, idempotency_key="once", delay=3600)
-    first, ids = call.enqueue(), app.commit(call, call)
+    first = call.enqueue()
+    ids = app.commit(call, call)
     assert app.outbox.flush() == 2
     assert [(handle := app.outbox.handle(app.echo, id)) and handle.id for id in ids] == [first.id] * 2
     app.commit(app.call(2, idempotency_key="once"))

@@ -32,7 +32,8 @@ async def awaiting(number: int) -> str:
 
 @pytest.mark.parametrize("function", [blocking, awaiting, lambda number: awaiting(number)])
 def test_sync_and_async_hooks_run_in_order(tasks: Tasks, name: str, function: Any) -> None:
-    events, loops = [], set()
+    events = []
+    loops = set()
 
     async def note(event: object) -> None:
         await asyncio.sleep(0)

@@ -12,7 +12,8 @@ from restante.tasks._settings import Settings
 
 
 def test_old_worker_leaves_new_tasks_and_arguments_to_a_new_one(client: Client, name: str) -> None:
-    old, new = Tasks(client), Tasks(client)
+    old = Tasks(client)
+    new = Tasks(client)
     queue = new.queue(name, max_attempts=1)
 
     @old.task(name="mail", queue=name)
@@ -104,7 +105,9 @@ def test_backoff_doubles_up_to_its_limit() -> None:
 
 def test_weights_reach_the_scheduler(client: Client, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The shares depend on latency, so the Rust session's tests check them, without a real clock."""
-    tasks, other, start = Tasks(client), f"{name}-other", _native.Client.worker
+    tasks = Tasks(client)
+    other = f"{name}-other"
+    start = _native.Client.worker
     task = tasks.task(queue=name)(lambda: current_job().queue)
     given = []
 

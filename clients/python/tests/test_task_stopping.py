@@ -19,7 +19,9 @@ DAEMON = "trap '' TERM; sleep 600 >/dev/null & echo $!"
 
 @pytest.mark.parametrize("cause", ["timed_out", "cancelled", "shutdown"])
 def test_soft_limit_lets_a_sync_task_clean_up_under_its_lease(client: Client, name: str, cause: str) -> None:
-    tasks, seen, cleaned = Tasks(client), SimpleQueue[object](), threading.Event()
+    tasks = Tasks(client)
+    seen = SimpleQueue[object]()
+    cleaned = threading.Event()
 
     @tasks.task(queue=name, timeout=0.05 if cause == "timed_out" else None, max_attempts=1)
     def compute() -> None:
@@ -49,7 +51,8 @@ def test_soft_limit_lets_a_sync_task_clean_up_under_its_lease(client: Client, na
 def test_async_task_keeps_its_lease_until_its_threads_have_ended(
     client: Client, name: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    tasks, gate = Tasks(client), threading.Event()
+    tasks = Tasks(client)
+    gate = threading.Event()
 
     @tasks.task(queue=name, timeout=0.5, max_attempts=1)
     async def offload() -> None:
@@ -68,7 +71,8 @@ def test_only_the_subprocesses_of_the_interrupted_job_are_killed(
     client: Client, name: str, monkeypatch: pytest.MonkeyPatch, has_proc: bool
 ) -> None:
     monkeypatch.setattr(_subprocesses, "_HAS_PROC", has_proc and _subprocesses._HAS_PROC)
-    tasks, pids = Tasks(client), SimpleQueue[int]()
+    tasks = Tasks(client)
+    pids = SimpleQueue[int]()
 
     @tasks.task(queue=name)
     def blocking() -> None:

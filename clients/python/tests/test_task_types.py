@@ -34,7 +34,8 @@ class Order(pydantic.BaseModel):
 
 
 def test_values_round_trip_by_their_annotations(client: restante.Client, name: str) -> None:
-    tasks, received = restante.Tasks(client), []
+    tasks = restante.Tasks(client)
+    received = []
 
     @tasks.task(queue=name)
     def ship(
@@ -47,7 +48,8 @@ def test_values_round_trip_by_their_annotations(client: restante.Client, name: s
     async def double(number: Annotated[int, pydantic.AfterValidator(lambda it: it * 2)], **days: datetime) -> list[Any]:
         return [number, *(day.year for day in days.values())]
 
-    order, line = Order(orderId=uuid4(), placed=datetime.now(UTC)), Line(Decimal("0.10"), Color.RED, b"\xff\0")
+    order = Order(orderId=uuid4(), placed=datetime.now(UTC))
+    line = Line(Decimal("0.10"), Color.RED, b"\xff\0")
     with tasks.background_worker():
         handle = assert_type(
             ship.enqueue(order, [line], wait=timedelta(days=1), tags={1}, limit=math.inf, raw=b"\xff"), TaskHandle[Line]

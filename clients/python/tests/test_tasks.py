@@ -39,7 +39,8 @@ def test_message_format_and_options(client: Client, name: str) -> None:
     assert client.queue(name).info().settings.result_ttl == timedelta(hours=1)
 
     once = task.options(idempotency_key="once", delay=3600)
-    delayed, again = once.enqueue(1), once.enqueue(1)
+    delayed = once.enqueue(1)
+    again = once.enqueue(1)
     assert (again.id, delayed.duplicate, again.duplicate) == (delayed.id, False, True)
     assert task.handle(delayed.id).info().state == "delayed"
     delayed.cancel()
@@ -50,7 +51,8 @@ def test_message_format_and_options(client: Client, name: str) -> None:
 
 
 def test_sync_and_async_tasks_run_side_by_side(cluster: Cluster, name: str) -> None:
-    tasks, everyone = Tasks(restante.aio.connect(cluster.servers, timeout=60)), threading.Barrier(4)
+    tasks = Tasks(restante.aio.connect(cluster.servers, timeout=60))
+    everyone = threading.Barrier(4)
 
     @tasks.task(queue=name)
     def blocking() -> int:
@@ -120,7 +122,8 @@ def test_unusual_exception_fails_only_its_job(tasks: Tasks, name: str, error: Ex
 
 
 def test_exit_in_a_child_of_an_async_task_spares_the_event_loop(tasks: Tasks, name: str) -> None:
-    started, gate = threading.Event(), asyncio.Event()
+    started = threading.Event()
+    gate = asyncio.Event()
 
     @tasks.task(queue=name)
     async def neighbour() -> int:
@@ -147,7 +150,8 @@ def test_exit_in_a_child_of_an_async_task_spares_the_event_loop(tasks: Tasks, na
 
 
 def test_malformed_jobs_are_dead_lettered_at_once_and_the_worker_goes_on(tasks: Tasks, name: str) -> None:
-    task, queue = tasks.task(queue=name, name="add")(add), tasks.queue(name)
+    task = tasks.task(queue=name, name="add")(add)
+    queue = tasks.queue(name)
     reasons = {
         (None, b"{}"): "the message has no header 'task'",
         ("nope", b"{"): "task nope: the payload is not a JSON object",
@@ -204,7 +208,8 @@ def test_timeouts_and_cancellation_interrupt_tasks(tasks: Tasks, name: str) -> N
 
 
 def test_enqueue_many_keeps_order_and_reports_each_failure(tasks: Tasks, name: str) -> None:
-    task, small = tasks.task(queue=name)(add), f"{name}-small"
+    task = tasks.task(queue=name)(add)
+    small = f"{name}-small"
     tasks.queue(small, max_messages=1)
     handles = tasks.enqueue_many(task.prepare(number) for number in range(5000))
     assert [(it.id, it.json()["a"]) for it in tasks.queue(name).peek()] == [(it.id, n) for n, it in enumerate(handles)]
@@ -311,7 +316,8 @@ def test_every_way_to_send_declares_the_queue(tasks: Tasks, name: str) -> None:
 
 
 def test_result_follows_a_chain_whose_steps_wait_for_space(tasks: Tasks, name: str) -> None:
-    last, returned = tasks.task(queue=f"{name}-last")(add), threading.Event()
+    last = tasks.task(queue=f"{name}-last")(add)
+    returned = threading.Event()
     tasks.queue(last.queue, max_messages=1)
 
     @tasks.task(queue=name)
@@ -336,7 +342,8 @@ def test_result_follows_a_chain_whose_steps_wait_for_space(tasks: Tasks, name: s
 
 @pytest.mark.parametrize("headers_vary", [False, True])
 def test_repeated_step_of_a_chain_enqueues_its_successor_once(tasks: Tasks, name: str, headers_vary: bool) -> None:
-    call, job = tasks.task(queue=name)(add).prepare(1), FakeJob()._inner
+    call = tasks.task(queue=name)(add).prepare(1)
+    job = FakeJob()._inner
     results: list[bytes] = []
     tasks.before_enqueue(lambda call, headers: headers.update(request=str(headers_vary and len(results))))
     for _ in range(2):

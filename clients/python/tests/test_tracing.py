@@ -31,7 +31,8 @@ def provider(exporter: InMemorySpanExporter) -> Iterator[TracerProvider]:
 def test_trace_leads_from_the_request_into_the_task(
     client: restante.Client, name: str, provider: TracerProvider, exporter: InMemorySpanExporter, is_async: bool
 ) -> None:
-    tasks, tracer = restante.Tasks(client), provider.get_tracer("test")
+    tasks = restante.Tasks(client)
+    tracer = provider.get_tracer("test")
 
     def query() -> None:
         tracer.start_span("query").end()

@@ -83,7 +83,8 @@ def test_postponed_job_is_not_a_failure(queue: Queue, caplog: pytest.LogCaptureF
 
 
 def test_full_destination_costs_no_attempt(client: Client, queue: Queue) -> None:
-    full, waiting = client.queue(queue.name + "-full"), threading.Event()
+    full = client.queue(queue.name + "-full")
+    waiting = threading.Event()
     full.create(max_messages=1)
     full.send("in the way")
 
@@ -120,7 +121,8 @@ def test_handler_learns_of_a_cancellation(client: Client, queue: Queue) -> None:
 
 
 def test_job_timeout_fails_the_attempt_and_waits_for_the_thread(client: Client, queue: Queue) -> None:
-    events, may_end = list[str | None](), threading.Event()
+    events = list[str | None]()
+    may_end = threading.Event()
 
     def handle(job: Job) -> None:
         events.append("started")
@@ -246,7 +248,9 @@ restante.connect().queue(sys.argv[1]).work(handle, lease=1, max_jobs=1)
 
 
 def test_outage_longer_than_the_lease_does_not_repeat_a_job() -> None:
-    runs, may_end, lease = SimpleQueue[int](), threading.Event(), 4
+    runs = SimpleQueue[int]()
+    may_end = threading.Event()
+    lease = 4
 
     def handle(job: Job) -> str:
         runs.put(job.id)

@@ -121,7 +121,8 @@ export class Inbox extends Recipient {
     const { prefetch = 256 } = options;
     checkInteger("prefetch", prefetch, 1, 65_536);
     const { transport } = this.context;
-    const [action, path] = [`consuming the inbox of client ${show(this.name)}`, `${this.path}/inbox`];
+    const action = `consuming the inbox of client ${show(this.name)}`;
+    const path = `${this.path}/inbox`;
     let attaching: Promise<Wire["AttachResponse"]> | undefined;
     let attachment: Attachment | undefined;
     let delivered: number | undefined;

@@ -6,7 +6,8 @@ import { test } from "node:test";
 import { AuthenticationError, PermissionDeniedError, Tasks } from "restante";
 import { collect, gate, JWT_SECRET, range, startSecured, until } from "./cluster.js";
 
-const [cluster, encrypted] = [await startSecured({ tls: false }), await startSecured({ tls: true })];
+const cluster = await startSecured({ tls: false });
+const encrypted = await startSecured({ tls: true });
 await cluster.api("POST", "/roles", { name: "jobs", permissions: ["send queue:jobs", "consume queue:jobs"] });
 await cluster.api("POST", "/users", { name: "app", roles: ["jobs"] });
 

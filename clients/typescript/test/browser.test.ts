@@ -35,7 +35,8 @@ test("a bundle runs tasks, an inbox and a topic in Chromium, through a killed le
       const client = restante.connect({ ...options, timeoutMs: 60_000 });
       const tasks = new restante.Tasks(client, { queues: { default: { graceMs: 60_000 } } });
       const survive = tasks.task("survive", (_, { job }) => killServer().then(() => job.deliveryCount));
-      const [inbox, topic] = [await client.register("tab"), client.topic("news")];
+      const inbox = await client.register("tab");
+      const topic = client.topic("news");
       await Promise.all([inbox.subscribe("news"), topic.retain(), tasks.worker().start()]);
       const next = inbox.consume().next();
       const deliveries = await (await survive.enqueue()).result();

@@ -22,12 +22,15 @@ for (const fault of ["kill", "freeze"] as const) {
     const servers = await cluster.leaderFirst();
     const client = cluster.connect(t, { servers });
     t.after(() => cluster.heal());
-    const [topic, queue, inbox] = [client.topic(fault), client.queue(fault), await client.register(fault)];
+    const topic = client.topic(fault);
+    const queue = client.queue(fault);
+    const inbox = await client.register(fault);
     // The grace period allows for a loaded machine.
     await Promise.all([topic.retain(), queue.declare({ resultTtlMs: 600_000, graceMs: 60_000 })]);
     await Promise.all([queue.subscribe(fault), inbox.subscribe(fault)]);
 
-    const [handled, finish] = [[] as number[], gate()];
+    const handled = [] as number[];
+    const finish = gate();
     const handler = async (job: Job, { signal }: { signal: AbortSignal }) => {
       if (job.text() !== "long") return void handled.push(job.json());
       await finish.opened;

@@ -21,7 +21,8 @@ let applications = 0;
 /** Tasks in two new queues. `settings` are those of the queue of `add`. */
 function application(t: TestContext, settings: QueueSettings = {}, servers = cluster.servers) {
   const client = cluster.connect(t, { servers });
-  const [queue, other] = [`add-${++applications}`, `rest:${applications}`];
+  const queue = `add-${++applications}`;
+  const other = `rest:${applications}`;
   const tasks = new Tasks(client, { queues: { [queue]: settings } });
   const broken = new Set<number>();
   const ran: number[] = [];
@@ -46,7 +47,9 @@ function application(t: TestContext, settings: QueueSettings = {}, servers = clu
 test("flows nest in any way, through a queue that keeps no results", async (t) => {
   const { tasks, add, sum, echo, list, start, numbers } = application(t, { resultTtlMs: null });
   await start();
-  const [one, total, same] = [add.call({ a: 1 }), sum.receive("all"), echo.receive("value")];
+  const one = add.call({ a: 1 });
+  const total = sum.receive("all");
+  const same = echo.receive("value");
   const plus = (b: number) => add.receive("a", { b });
   const cases: [Flow, unknown][] = [
     [chain(one, plus(2), plus(3)), 6],
@@ -114,7 +117,8 @@ test("a group of several batches and pages keeps its order although responses ar
 test("a flow reports the job that has failed, and continues when that is retried", async (t) => {
   const { tasks, add, sum, broken, start, numbers } = application(t);
   const flow = chain(chord(numbers(3), sum.receive("all")), add.receive("a"));
-  const [waits, fails] = [await tasks.enqueue(flow), await tasks.enqueue(flow, { onFailure: "fail" })];
+  const waits = await tasks.enqueue(flow);
+  const fails = await tasks.enqueue(flow, { onFailure: "fail" });
   await assert.rejects(waits.result({ timeoutMs: 1 }), { name: "JobPendingError", code: "waiting" });
   broken.add(1);
   await start();

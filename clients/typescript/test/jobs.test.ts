@@ -14,7 +14,8 @@ test("failed jobs are found, counted and retried by task", async (t) => {
     if (isDown) throw new RangeError(`order ${order} has failed`);
   };
   const options = { queue: "shop", maxAttempts: 2, backoffMs: 1 };
-  const [receipt, charge] = [tasks.task("receipt", handler, options), tasks.task("charge", handler, options)];
+  const receipt = tasks.task("receipt", handler, options);
+  const charge = tasks.task("charge", handler, options);
   await tasks.worker({ concurrency: 8, name: "clerk" }).start();
   const receipts = await receipt.enqueueMany(range(5).map((order) => ({ order })));
   const card = await charge.enqueue({ order: 77 });
@@ -66,7 +67,8 @@ test("failed jobs are found, counted and retried by task", async (t) => {
 test("a unique job is merged until it starts or ends", async (t) => {
   const client = cluster.connect(t);
   const tasks = new Tasks(client);
-  const [started, finish] = [gate(), gate()];
+  const started = gate();
+  const finish = gate();
   const handler = (_: Record<string, unknown>) => {
     started.open();
     return finish.opened;

@@ -23,7 +23,8 @@ test("an inbox is consumed in order, and leaving the loop acks and detaches", as
   assert.deepEqual([inbox.consumer, inbox.backlog], ["none", 51]);
 
   const messages = bob.consume();
-  const [unacked, unseen] = [(await messages.next()).value, (await messages.next()).value];
+  const unacked = (await messages.next()).value;
+  const unseen = (await messages.next()).value;
   assert.deepEqual([unacked?.json(), unacked?.redelivered, unseen?.json()], [47, true, 50]);
   await client.close();
   assert.equal((await cluster.api("GET", "/clients/bob/inbox?limit=1")).consumer, "none");
@@ -32,7 +33,8 @@ test("an inbox is consumed in order, and leaving the loop acks and detaches", as
 
 test("an inbox's messages are nacked, answered and forwarded", async (t) => {
   const client = cluster.connect(t);
-  const [inbox, log] = [await client.register("upper"), client.queue("log")];
+  const inbox = await client.register("upper");
+  const log = client.queue("log");
   await Promise.all([log.declare(), inbox.setRetry({ backoffMs: 1 }), inbox.configure({ retainMessages: 1 })]);
   const stop = new AbortController();
   const serving = (async () => {
@@ -91,7 +93,8 @@ test("a second consumer fences the first", async (t) => {
 
 test("a topic feeds its subscribers, and is replayed from bookmarks", async (t) => {
   const client = cluster.connect(t);
-  const [topic, audit] = [client.topic("orders.new"), client.queue("audit")];
+  const topic = client.topic("orders.new");
+  const audit = client.queue("audit");
   await audit.declare();
   await Promise.all([topic.retain({ maxMessages: 5000 }), audit.subscribe("orders.>")]);
   await Promise.all(range(1200).map((number) => topic.publish(number, { key: `k${number % 2}` })));
@@ -116,7 +119,8 @@ test("a topic feeds its subscribers, and is replayed from bookmarks", async (t) 
 
 test("a cursor continues after its commits", async (t) => {
   const client = cluster.connect(t);
-  const [topic, squares] = [client.topic("numbers"), client.queue("squares")];
+  const topic = client.topic("numbers");
+  const squares = client.queue("squares");
   await Promise.all([topic.retain(), squares.declare()]);
   await client.producer().sendMany({ topic: "numbers" }, range(10));
   const cursor = topic.cursor("squarer");

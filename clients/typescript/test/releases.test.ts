@@ -4,7 +4,8 @@ import { Tasks, type TasksOptions } from "restante";
 import { Cluster, until } from "./cluster.js";
 
 const cluster = await Cluster.start();
-const [DAILY, MONTHLY] = ["0 3 * * *", "0 3 1 * *"];
+const DAILY = "0 3 * * *";
+const MONTHLY = "0 3 1 * *";
 
 /** Makes the releases of an application that has a queue of its own. */
 function application(t: TestContext, queue: string) {

@@ -22,14 +22,18 @@ interface Queue {
 
 /** Returns the starts of the first queue, and the milliseconds that all starts have taken. */
 function simulate(concurrency: number, settings: Queue[]): { first: number; elapsed: number } {
-  let [now, first] = [0, 0];
+  let now = 0;
+  let first = 0;
   const events = new Map<number, (() => void)[]>();
   const after = (ms: number, event: () => void) => events.set(now + ms, [...(events.get(now + ms) ?? []), event]);
 
   const queues = settings.map(({ weight, supply = () => Number.POSITIVE_INFINITY, latency = () => 2 }) => {
     const leases = Object.assign(new Leases(() => {}), { duration: 3_600_000 });
     const source = { consumer: { leases, isAttached: true }, policyOf: () => ({}) };
-    let [limit, granted, settled, frames] = [1, 0, 0, 0];
+    let limit = 1;
+    let granted = 0;
+    let settled = 0;
+    let frames = 0;
     const serve = () => {
       const length = Math.min(settled + limit, supply(now)) - granted;
       const messages = Array.from({ length }, () => ({ tag: ++granted, message_id: granted, delivery_count: 1 }));

@@ -104,7 +104,8 @@ test("concurrent sends share requests, and are stored once and in order although
 
 test("a bad message does not fail its neighbours", async (t) => {
   const client = cluster.connect(t);
-  const [queue, full] = [client.queue("neighbours"), client.queue("full")];
+  const queue = client.queue("neighbours");
+  const full = client.queue("full");
   await Promise.all([queue.declare(), full.declare({ maxMessages: 1 })]);
   await full.send("only");
   await Promise.all([
@@ -154,7 +155,8 @@ test("a closed producer is reopened only if no send may have been stored", async
 
   proxy.loses = (request) => {
     if (!isBatch(request)) return false;
-    [proxy.loses, proxy.isDown] = [() => false, true];
+    proxy.loses = () => false;
+    proxy.isDown = true;
     void closeProducer().then(() => (proxy.isDown = false));
     return true;
   };
@@ -178,7 +180,8 @@ test("a timeout is unknown only for a send that may have arrived", async (t) => 
   await until(async () => (await cluster.api("GET", "/queues/timeouts")).stats.ready === 2);
   proxy.isDown = true;
   await assert.rejects(queue.send("unsent"), RejectedError);
-  [proxy.loses, proxy.isDown] = [() => false, false];
+  proxy.loses = () => false;
+  proxy.isDown = false;
   setTimeoutMs(client, 60_000);
   await queue.send("next");
   assert.deepEqual(

@@ -63,7 +63,8 @@ test("a blocked process keeps its leases and its results until the blocking job 
     });`;
   const app = application(t, cluster, "blocked", source, { leaseMs: 5000 });
   await app.start("--kill-after 100ms");
-  const [timed, done] = [await app.send("timed"), await app.send("done")];
+  const timed = await app.send("timed");
+  const done = await app.send("done");
   await until(() => app.notes("done").length);
   const block = await app.send("block");
   await until(() => app.notes("outlasted").length);

@@ -66,7 +66,8 @@ test("what no worker can run is dead-lettered with the reason, and the worker go
 test("an old worker leaves new tasks and arguments to a new one, at no cost", async (t) => {
   const client = cluster.connect(t);
   const queues = { deploy: { maxAttempts: 1 } };
-  const [old, current] = [new Tasks(client, { queues }), new Tasks(client, { queues })];
+  const old = new Tasks(client, { queues });
+  const current = new Tasks(client, { queues });
   const known = old.task("mail", () => "old", { queue: "deploy", input: z.strictObject({}) });
   const mail = current.task("mail", () => "new", { queue: "deploy", input: z.strictObject({ language: z.string() }) });
   const jobs = [
@@ -138,7 +139,8 @@ test("a chain declares the queue of its next step, also after that was deleted",
 test("a result follows the chain of a Python task", async (t) => {
   const client = cluster.connect(t);
   const step = new Tasks(client).declare("step", { queue: "python" });
-  const [first, { id }] = [await step.enqueue(), await step.enqueue()];
+  const first = await step.enqueue();
+  const { id } = await step.enqueue();
   await client
     .worker({ python: (job) => (job.id === id ? 7 : ` {"continued_as":{"queue":"python","id":${id}}}`) })
     .start();

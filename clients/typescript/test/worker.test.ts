@@ -67,7 +67,8 @@ test("the end of a handler settles its job", async (t) => {
 });
 
 test("several queues share one concurrency, and quick jobs each run once", async (t) => {
-  const [a, b] = [await setUp(t, "a"), await setUp(t, "b")];
+  const a = await setUp(t, "a");
+  const b = await setUp(t, "b");
   await Promise.all([a.queue.sendMany(range(1500)), b.queue.sendMany(range(1500))]);
   const seen = new Set<number>();
   let most = 0;
@@ -170,7 +171,8 @@ test("the signal tells of a cancellation and of a timeout", async (t) => {
 for (const how of ["timeout", "cancellation", "shutdown"]) {
   test(`after a ${how}, a job keeps its key until its handler has ended`, async (t) => {
     const { client, send } = await setUp(t, `${how}-key`);
-    const [started, finish] = [gate<Job>(), gate()];
+    const started = gate<Job>();
+    const finish = gate();
     const stubborn = (job: Job) => {
       started.open(job);
       return finish.opened;
@@ -178,7 +180,8 @@ for (const how of ["timeout", "cancellation", "shutdown"]) {
     const worker = client.worker({ [`${how}-key`]: stubborn }, { shutdownTimeoutMs: 0, killAfterMs: 0 });
     await worker.start();
     assert.deepEqual(worker.health(), { live: true, ready: true });
-    const [first, second] = [await send("first", { key: "k" }), await send("second", { key: "k" })];
+    const first = await send("first", { key: "k" });
+    const second = await send("second", { key: "k" });
     const job = await started.opened;
     if (how === "timeout") job.setTimeout(1);
     else if (how === "cancellation") await first.cancel();
@@ -229,7 +232,9 @@ test("a worker with weights drains all of its queues", async (t) => {
 test("prefetched jobs go back when jobs turn slow, and stopping waits for the running one", async (t) => {
   const { client, queue, stats } = await setUp(t, "slow");
   await queue.sendMany(range(600));
-  const [slow, finish, stop] = [gate(), gate(), new AbortController()];
+  const slow = gate();
+  const finish = gate();
+  const stop = new AbortController();
   let started = 0;
   const handler = async () => {
     if (++started !== 301) return;
@@ -282,7 +287,8 @@ test("ack-and-send waits for a full queue without spending an attempt", async (t
 test("a result waits for storage without spending an attempt", async (t) => {
   await cluster.api("POST", "/namespaces", { name: "small", quotas: { storage_bytes: 300_000 } });
   const client = cluster.connect(t, { namespace: "small" });
-  const [queue, ballast] = [client.queue("results"), client.queue("ballast")];
+  const queue = client.queue("results");
+  const ballast = client.queue("ballast");
   await Promise.all([queue.declare({ resultTtlMs: 600_000, maxAttempts: 1, leaseMs: 4000 }), ballast.declare()]);
   await ballast.send("x".repeat(200_000));
   const job = queue.job((await queue.send("x")).id);
@@ -315,7 +321,8 @@ test("a worker that was away too long loses its lease, and goes on", async (t) =
 });
 
 test("a job that has met two deaths runs alone across queues", async (t) => {
-  const [crashing, other] = [await setUp(t, "crashing"), await setUp(t, "other")];
+  const crashing = await setUp(t, "crashing");
+  const other = await setUp(t, "other");
   const suspect = await crashing.send("x");
   await other.queue.sendMany(range(2000));
   const crash = `import { connect } from "restante";

@@ -258,7 +258,9 @@ function weight(n) {
 
 /** The start and end coordinates of a message's arrow. */
 function line(n) {
-  const [x0, y0, y1] = [x(messages.sent[n]), laneY(messages.from[n]), laneY(messages.to[n])];
+  const x0 = x(messages.sent[n]);
+  const y0 = laneY(messages.from[n]);
+  const y1 = laneY(messages.to[n]);
   if (messages.took[n] >= 0) return [x0, y0, x(messages.sent[n] + messages.took[n]), y1];
   // The arrow of an unread message stops short of its destination.
   const part = messages.took[n] === -2 ? 0.9 : 0.55;

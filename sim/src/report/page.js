@@ -35,16 +35,23 @@ function hitTest(px, py) {
   for (const n of view.drawn.moments) {
     const far = Math.hypot(x(moments.at[n]) - px, laneY(moments.lane[n]) - py);
     // Markers are smaller targets than arrows, so they take precedence.
-    if (far < nearest) [best, nearest] = [{ moment: n }, far];
+    if (far < nearest) {
+      best = { moment: n };
+      nearest = far;
+    }
   }
   if (best) return best;
   nearest = 7;
   for (const n of view.drawn.messages) {
     const [x0, y0, x1, y1] = line(n);
-    const [dx, dy] = [x1 - x0, y1 - y0];
+    const dx = x1 - x0;
+    const dy = y1 - y0;
     const along = Math.min(Math.max(((px - x0) * dx + (py - y0) * dy) / (dx * dx + dy * dy || 1), 0), 1);
     const far = Math.hypot(x0 + along * dx - px, y0 + along * dy - py);
-    if (far < nearest) [best, nearest] = [{ message: n }, far];
+    if (far < nearest) {
+      best = { message: n };
+      nearest = far;
+    }
   }
   return best;
 }
@@ -182,7 +189,8 @@ function listenToPlot() {
       pinch = now;
       return;
     }
-    const [dx, dy] = [at[0] - before[0], at[1] - before[1]];
+    const dx = at[0] - before[0];
+    const dy = at[1] - before[1];
     moved += Math.abs(dx) + Math.abs(dy);
     if (moved > 4) {
       plot.classList.add("dragged");
@@ -363,7 +371,8 @@ async function selfcheck() {
   const seen = { verdict: byId("verdict").textContent, focuses: run.focuses.length };
   const last = view.focus < 0 ? undefined : focusMoment();
   if (last !== undefined) {
-    const [px, py] = [x(moments.at[last]), laneY(moments.lane[last])];
+    const px = x(moments.at[last]);
+    const py = laneY(moments.lane[last]);
     const box = plot.getBoundingClientRect();
     const dense = plot.width / view.width;
     // Sample the red ring around the violation's event.

@@ -193,7 +193,8 @@ async function fillPicked() {
   const ordinals = [];
   if (view.picked.message !== undefined) {
     const n = view.picked.message;
-    const [from, to] = [messages.from[n], messages.to[n]];
+    const from = messages.from[n];
+    const to = messages.to[n];
     const sent = messages.sent[n],
       took = messages.took[n];
     const readAt =

@@ -23,7 +23,9 @@ class RabbitMQ:
     """One node with its default settings, from the conda environment in RABBITMQ_PREFIX."""
 
     def __init__(self, port):
-        self.port, home, prefix = port, Path(tempfile.mkdtemp()), os.environ["RABBITMQ_PREFIX"]
+        self.port = port
+        home = Path(tempfile.mkdtemp())
+        prefix = os.environ["RABBITMQ_PREFIX"]
         (home / "rabbitmq.conf").write_text(f"listeners.tcp.1 = 127.0.0.1:{port}\nlog.file.level = critical\n")
         (home / "plugins").write_text("[].\n")
         environment = {

@@ -40,13 +40,17 @@ class Client:
     """A connection that records what it receives, in one list for each channel and kind of event."""
 
     def __init__(self, port):
-        self.port, self.seen = port, defaultdict(list)
+        self.port = port
+        self.seen = defaultdict(list)
         self.open()
 
     def open(self):
         self.socket = socket.create_connection(("127.0.0.1", self.port), timeout=60)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.input, self.channels, self.unacked, self.consumers = self.socket.makefile("rb"), set(), {}, {}
+        self.input = self.socket.makefile("rb")
+        self.channels = set()
+        self.unacked = {}
+        self.consumers = {}
         self.socket.sendall(b"AMQP\0\0\x09\x01")
         self.read()
         self.send(0, Connection.StartOk({"capabilities": {"consumer_cancel_notify": True}}, response="\0guest\0guest"))
@@ -80,7 +84,8 @@ class Client:
             event = {"method": method.name} | {name: it for name, it in method if name not in ("reply_text", "multiple", "requeue")}
             assert not isinstance(method, Connection.Close), f"port {self.port}: {dict(method)}"
             if isinstance(method, Basic.Deliver | Basic.GetOk | Basic.Return):
-                content, payload = self.read()[1], b""
+                content = self.read()[1]
+                payload = b""
                 while len(payload) < content.body_size:
                     payload += self.read()[1].value
                 event |= without_times({name: it for name, it in content.properties if it is not None}) | {"payload": payload}
@@ -111,7 +116,8 @@ class Client:
             self.close()
             return self.open()
         if isinstance(method, Basic.Ack | Basic.Nack | Basic.Reject):
-            tag, multiple = method.delivery_tag, getattr(method, "multiple", False)
+            tag = method.delivery_tag
+            multiple = getattr(method, "multiple", False)
             self.unacked[channel] = [it for it in self.unacked.get(channel, []) if it > tag or (it < tag and not multiple)]
             frames = [method, Exchange.Declare(exchange="amq.direct", passive=True)]
         if isinstance(method, Basic.Recover):
@@ -132,11 +138,14 @@ class Session:
     """Draws the steps of one seed."""
 
     def __init__(self, seed):
-        self.random, self.sent, self.limited = random.Random(seed), 0, set()
+        self.random = random.Random(seed)
+        self.sent = 0
+        self.limited = set()
         self.has_priorities = False
         # A dead letter waits for a queue that refuses it, so a session has only one of the two.
         self.refuses = seed % 4 == 3
-        self.queues, self.exchanges = [f"q{seed}-{n}" for n in range(3)], [f"x{seed}-{n}" for n in range(3)]
+        self.queues = [f"q{seed}-{n}" for n in range(3)]
+        self.exchanges = [f"x{seed}-{n}" for n in range(3)]
         self.declarations = {name: self.queue(name) for name in self.queues} | {it: self.exchange(it) for it in self.exchanges}
         self.bindings = [self.binding() for _ in range(8)]
 
@@ -171,14 +180,16 @@ class Session:
     def binding(self):
         match = self.pick("all", "any", "all-with-x", "any-with-x")
         arguments = self.some(0.4, {"x-match": match} | {name: self.pick(*VALUES) for name in ("h", "i", "x-j")})
-        source, fields = self.pick(*self.exchanges), {"routing_key": self.pick(*KEYS[:4], *PATTERNS), "arguments": arguments}
+        source = self.pick(*self.exchanges)
+        fields = {"routing_key": self.pick(*KEYS[:4], *PATTERNS), "arguments": arguments}
         if self.chance(0.75):
             return Queue, fields | {"queue": self.pick(*self.queues), "exchange": source}
         return Exchange, fields | {"destination": self.pick(*self.exchanges), "source": source}
 
     def publish(self):
         self.sent += 1
-        exchange, payload = self.pick("", "", *self.exchanges), b"m%d" % self.sent
+        exchange = self.pick("", "", *self.exchanges)
+        payload = b"m%d" % self.sent
         keys = KEYS if exchange else [*self.queues, *self.queues, "missing", ""]
         headers = self.some(0.5, {name: self.pick(*VALUES) for name in ("h", "i", "x-j")})
         headers |= self.some(0.15, {"CC": [self.pick(*keys)], "BCC": [self.pick(*keys)], "amqp-types": "t", "typed": self.pick(*TYPED)})
@@ -190,16 +201,21 @@ class Session:
 
     def request(self, clients, client, channel):
         """A method that is valid after what RabbitMQ's `clients` have received."""
-        queue, exchange, consumer = self.pick(*self.queues), self.pick(*self.exchanges), client.consumers.get(channel)
+        queue = self.pick(*self.queues)
+        exchange = self.pick(*self.exchanges)
+        consumer = client.consumers.get(channel)
         if (unacked := client.unacked.get(channel)) and self.chance(0.6):
-            tag, multiple, requeue = self.pick(*unacked), self.chance(0.3), self.chance(0.4)
+            tag = self.pick(*unacked)
+            multiple = self.chance(0.3)
+            requeue = self.chance(0.4)
             # If several dead letters enter a priority queue, their order depends on whether its consumer takes the first one
             # before the second arrives.
             may_nack_many = requeue or self.refuses or not self.has_priorities
             return self.pick(Basic.Ack(tag, multiple), Basic.Nack(tag, multiple and may_nack_many, requeue), Basic.Reject(tag, requeue))
         kind, fields = self.pick(*self.bindings)
         may_unbind = kind is Exchange or not client.is_locked_out(fields["queue"])
-        no_ack, is_exclusive = self.chance(0.2), self.chance(0.15)
+        no_ack = self.chance(0.2)
+        is_exclusive = self.chance(0.15)
         others = [it for each in clients for it in each.consumers.values() if it.queue == queue]
         may_consume = not consumer and (not others or is_exclusive or others[0].exclusive)
         # RabbitMQ drops a requeued message that exceeds a limit, even if a consumer could take it.
@@ -228,7 +244,8 @@ class Session:
         for method in [*self.declarations.values(), *(kind.Bind(**fields) for kind, fields in self.bindings[:6])]:
             yield 0, 1, [method]
         for _ in range(STEPS):
-            index, channel = self.pick(0, 0, 1), self.pick(1, *CHANNELS)
+            index = self.pick(0, 0, 1)
+            channel = self.pick(1, *CHANNELS)
             yield index, channel, self.publish() if self.chance(0.35) else [self.request(clients, clients[index], channel)]
 
 
@@ -248,7 +265,8 @@ def differences(sides, session):
         views = [clients[0].observe([it for it in session.queues if it not in locked]), clients[1].observe(locked)]
         return {(index, key): it for index, view in enumerate(views) for key, it in view.items()}
 
-    deadline, expected = time.monotonic() + 5, None
+    deadline = time.monotonic() + 5
+    expected = None
     while True:
         while expected != (expected := observe(sides[0])):
             pass
@@ -260,7 +278,9 @@ def differences(sides, session):
 
 def play(seed, ports):
     """Returns whether the brokers agree."""
-    session, sides, log = Session(seed), [[Client(port) for port in side] for side in ports], []
+    session = Session(seed)
+    sides = [[Client(port) for port in side] for side in ports]
+    log = []
     for index, channel, frames in session.steps(sides[0]):
         log.append(f"    {index}/{channel} {' '.join(map(describe, frames))}")
         for clients in sides:

@@ -76,11 +76,15 @@ class Application:
     """Three workers that prefer different servers, and a producer."""
 
     def __init__(self, framework, cluster):
-        self.home, self.processes, self.confirmed = Path(tempfile.mkdtemp()), {}, []
+        self.home = Path(tempfile.mkdtemp())
+        self.processes = {}
+        self.confirmed = []
         shutil.copytree(Path(__file__).parent, self.home, dirs_exist_ok=True)
         (self.home / "journal").touch()
         self.workers = {f"w{n}": Balancer(cluster, first=n) for n in range(3)}
-        self.entrance, self.numbers, (producer, worker) = Balancer(cluster), itertools.count(), FRAMEWORKS[framework]
+        self.entrance = Balancer(cluster)
+        self.numbers = itertools.count()
+        producer, worker = FRAMEWORKS[framework]
         for name, balancer in self.workers.items():
             self.start(name, worker, balancer)
         self.producer = self.start("producer", producer, self.entrance, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)

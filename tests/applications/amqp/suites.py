@@ -60,7 +60,8 @@ def aio_pika():
 
 def amqp091():
     """Each test has a process of its own, because a panic or a timeout ends all tests of a process."""
-    program, results = SOURCES / "amqp091.test", {}
+    program = SOURCES / "amqp091.test"
+    results = {}
     environment = os.environ | {"AMQP_URL": f"amqp://guest:guest@127.0.0.1:{PORT}/"}
     for name in subprocess.check_output([program, "-test.list=^Test"], text=True).split():
         command = [program, f"-test.run=^{name}$", "-test.timeout=300s"]

@@ -34,8 +34,10 @@ class Load:
     def __init__(self, client: restante.Client, seed: int) -> None:
         tasks = restante.Tasks(client)
         self._tasks = {name: tasks.declare(name, queue=queue) for name, queue in QUEUES.items()}
-        self._random, self._lock = random.Random(seed), threading.Lock()
-        self.release, self.stopped = 1, threading.Event()
+        self._random = random.Random(seed)
+        self._lock = threading.Lock()
+        self.release = 1
+        self.stopped = threading.Event()
         self.jobs: list[Job] = []
 
     def enqueue(self, task: str, keys: str = "key", **arguments: object) -> Job:

@@ -48,7 +48,8 @@ class Fleet:
     def __init__(self, cluster: Cluster, work: Path, logs: Path) -> None:
         self.cluster = cluster
         self.client = restante.connect(cluster.servers, timeout=60)
-        self._work, self._logs = work, logs
+        self._work = work
+        self._logs = logs
         self._supervisors: dict[str, subprocess.Popen[bytes]] = {}
         self._releases: dict[str, int] = {}
         logs.mkdir(parents=True)

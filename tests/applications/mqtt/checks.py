@@ -23,7 +23,8 @@ import paho.mqtt.client as paho
 from harness import Cluster, Failure
 
 FOLDER = Path(sys.argv[1])
-PROXY_PORT, EDGE_PORT = 1883, 1884
+PROXY_PORT = 1883
+EDGE_PORT = 1884
 TIMEOUT_SECONDS = 120
 
 Message = collections.namedtuple("Message", "topic payload retain")
@@ -64,7 +65,8 @@ class Client:
     """The other side of an application: a device, or a subscriber that records what it gets."""
 
     def __init__(self, port, topic_filter=None):
-        self.messages, grants = [], []
+        self.messages = []
+        grants = []
         self._paho = paho.Client(paho.CallbackAPIVersion.VERSION2, protocol=paho.MQTTv5)
         self._paho.on_message = lambda _client, _data, it: self.messages.append(Message(it.topic, it.payload.decode(), it.retain))
         self._paho.on_subscribe = lambda _client, _data, _id, codes, _properties: grants.extend(codes)
@@ -167,7 +169,9 @@ class NodeRed:
         start("node-red", "node-red", "--userDir", folder, "--no-telemetry", "flows.json")
 
     def check(self, hub_port, phase):
-        messages, ready, last = [f"{phase} {number}" for number in range(100)], f"{phase} ready", f"{phase} last"
+        messages = [f"{phase} {number}" for number in range(100)]
+        ready = f"{phase} ready"
+        last = f"{phase} last"
         with connect(hub_port) as device:
             probe(lambda: f"a message reaches the nodes {self._without(ready)}", device, self.TOPIC, ready, lambda: not self._without(ready))
             device.publish([(self.TOPIC, payload) for payload in [*messages, last]], qos=2)
@@ -211,7 +215,8 @@ topic site/# both 1
 
             for direction, sender, receiver in directions:
                 messages = [f"{phase} {direction} {number}" for number in range(100)]
-                last, reply = f"{phase} {direction} last", f"{phase} {direction} reply"
+                last = f"{phase} {direction} last"
+                reply = f"{phase} {direction} reply"
                 sender.publish([("site/data", payload) for payload in [*messages, last]])
                 wait_until(f"the last message goes {direction}", lambda: last in receiver.payloads())
                 receiver.publish([("site/data", reply)])

@@ -20,7 +20,9 @@ from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
 GUIDE = REPOSITORY / "docs/how-to/move-from-mosquitto.md"
-OLD, NEW, CLOUD = "127.0.0.2", "127.0.0.3", "127.0.0.4"
+OLD = "127.0.0.2"
+NEW = "127.0.0.3"
+CLOUD = "127.0.0.4"
 TIMEOUT_SECONDS = 120
 EXPIRY_SECONDS = 3600
 # More than Mosquitto queues for a bridge by default.
@@ -121,7 +123,10 @@ class Client:
     """
 
     def __init__(self, name, topic_filter, user=None, password=None, certificate=None, version=5, device=False, host="mqtt.example.com"):
-        self.name, self.messages, self.broker, self.refused = name, [], None, False
+        self.name = name
+        self.messages = []
+        self.broker = None
+        self.refused = False
         self.status = f"status/{user or certificate}/{name}"
         self.paho = paho.Client(paho.CallbackAPIVersion.VERSION2, name, None if version == 5 else False, protocol=version)
         if user:
@@ -182,7 +187,9 @@ class Site:
 
     def check(self, phase):
         """Checks who gets what. A forbidden message or a duplicate would arrive before the marker that follows it."""
-        plug, ready, marker = self.devices[0], f"{phase} ready", f"{phase} marker"
+        plug = self.devices[0]
+        ready = f"{phase} ready"
+        marker = f"{phase} marker"
 
         def is_bridged():
             plug.publish("sensors/plug.1/value", ready)
@@ -223,7 +230,8 @@ def read_retained(topic_filter, count):
 
 def store_stock(client):
     properties = Properties(PacketTypes.PUBLISH)
-    properties.ContentType, properties.UserProperty = "text/plain", ("unit", "kg")
+    properties.ContentType = "text/plain"
+    properties.UserProperty = ("unit", "kg")
     client.publish(STOCK[0], STOCK[0], True, properties)
     properties.MessageExpiryInterval = EXPIRY_SECONDS
     for topic in STOCK[1:]:
@@ -280,7 +288,8 @@ def main():
     print(usage.splitlines()[0], flush=True)
     point_name_at(OLD)
     run("mount --bind hosts /etc/hosts")
-    bridge, relay = block("connection cloud"), ("relay", block("-c relay.conf"), ("127.0.0.1", 1884))
+    bridge = block("connection cloud")
+    relay = ("relay", block("-c relay.conf"), ("127.0.0.1", 1884))
     install_mosquitto(bridge)
     site = Site()
     site.await_clients(OLD)

@@ -135,7 +135,8 @@ def check_outage(cluster: Cluster) -> None:
     cluster.start("a")
     expect("the worker has emptied the outbox", lambda: not sql("SELECT id FROM restante_outbox"))
     with restante.connect(cluster.servers, timeout=60) as client:
-        queue, records = client.queue("default"), client.topic("django.task-records")
+        queue = client.queue("default")
+        records = client.topic("django.task-records")
         committed = sql("SELECT uid FROM committed")
         jobs = {json.loads(records.last_with_key(f"enqueued:{uid}").payload)["job"] for uid in committed}
         for job in jobs:

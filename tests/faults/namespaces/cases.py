@@ -19,7 +19,9 @@ import time
 from harness import Cluster, Failure
 from network import Network, namespace
 
-SERVERS, CLIENT, PORT = ("a", "b", "c"), "client", 9400
+SERVERS = ("a", "b", "c")
+CLIENT = "client"
+PORT = 9400
 # How long any one condition may take. A correct server needs a few seconds.
 TIMEOUT_SECONDS = 30
 # Larger than one packet, so that an MTU black hole stops every send.
@@ -195,7 +197,8 @@ def cpu_hogs(cluster):
 
 
 def keep_leader(cluster):
-    before, end = cluster.leadership(), time.monotonic() + 20
+    before = cluster.leadership()
+    end = time.monotonic() + 20
     while time.monotonic() < end:
         cluster.await_sends(SERVERS)
     if (after := cluster.leadership()) != before:
@@ -218,7 +221,8 @@ def leave_leader(cluster, is_lost):
     leader, _ = cluster.leadership()
     links = [{leader, other} for other in others(leader)]
     cluster.network.drops = [lambda packet: {packet.source, packet.destination} in links and is_lost(packet)]
-    payload, start = cluster.next_payload(), time.monotonic()
+    payload = cluster.next_payload()
+    start = time.monotonic()
     if (sent := cluster.cli("send", "--to", "me", payload, servers=[leader, *others(leader)])).returncode:
         raise Failure(f"cannot send: {sent.stderr}")
     seconds = time.monotonic() - start
@@ -234,7 +238,8 @@ def dead_first_server(cluster):
     if (registered := cluster.cli("register", "sender", "--server", leader)).returncode:
         raise Failure(f"cannot register: {registered.stderr}")
     power_off(cluster, dead)
-    payload, start = cluster.next_payload(), time.monotonic()
+    payload = cluster.next_payload()
+    start = time.monotonic()
     send = ["send", "--from", "sender", "--to", "me", "--timeout", "300s", payload]
     if (sent := cluster.cli(*send, servers=[dead, alive, leader], timeout=15)).returncode:
         raise Failure(f"cannot send: {sent.stderr}")

@@ -16,8 +16,11 @@ import subprocess
 import threading
 import time
 
-TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
-TCP_SYN, TCP_ACK = 0x02, 0x10
+TUNSETIFF = 0x400454CA
+IFF_TUN = 0x0001
+IFF_NO_PI = 0x1000
+TCP_SYN = 0x02
+TCP_ACK = 0x10
 
 # `source` and `destination` are host names, `port` is the destination port, and `size` includes the headers.
 Packet = collections.namedtuple("Packet", "source destination port is_syn size")
@@ -31,7 +34,9 @@ class Network:
 
     def __init__(self, stack, hosts, delay=0.0):
         self.ips = {host: f"10.94.0.{number}" for number, host in enumerate(hosts, 1)}
-        self.drops, self._delay, self._devices = [], delay, {}
+        self.drops = []
+        self._delay = delay
+        self._devices = {}
         original = stack.enter_context(open("/proc/thread-self/ns/net"))
         stack.callback(enter, original)
         for host, ip in self.ips.items():
@@ -68,7 +73,8 @@ class Network:
 
 def parse(data, hosts):
     """Returns the `Packet` for a TCP segment between two of `hosts`, and `None` for anything else."""
-    source, destination = hosts.get(data[12:16]), hosts.get(data[16:20])
+    source = hosts.get(data[12:16])
+    destination = hosts.get(data[16:20])
     if data[0] >> 4 != 4 or data[9] != socket.IPPROTO_TCP or not source or not destination:
         return None
     port, flags = struct.unpack_from("!2xH9xB", data, (data[0] & 0xF) * 4)

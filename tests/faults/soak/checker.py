@@ -40,15 +40,26 @@ class Deliveries:
     """What one reader, or all consumers together, got of a stream."""
 
     def __init__(self):
-        self.ids, self.unmarked, self.highest = {}, set(), -1
+        self.ids = {}
+        self.unmarked = set()
+        self.highest = -1
 
 
 class Stream:
     def __init__(self, name, era):
-        self.name, self.era, self.kind, self.label = name, era, name.partition("/")[0], name.partition(":")[0]
+        self.name = name
+        self.era = era
+        self.kind = name.partition("/")[0]
+        self.label = name.partition(":")[0]
         self.rule = RULES[self.kind]
-        self.sent, self.settled, self.acked, self.rejected, self.offsets = -1, -1, set(), set(), {}
-        self.readers, self.parts, self.counts = defaultdict(Deliveries), defaultdict(Deliveries), Counter()
+        self.sent = -1
+        self.settled = -1
+        self.acked = set()
+        self.rejected = set()
+        self.offsets = {}
+        self.readers = defaultdict(Deliveries)
+        self.parts = defaultdict(Deliveries)
+        self.counts = Counter()
 
     def add(self, event):
         """Yields the violations that this event shows."""
@@ -77,7 +88,8 @@ class Stream:
         return era if self.rule.retained else "all"
 
     def _deliver(self, seen, event):
-        n, is_marked = event["n"], event.get("redelivered")
+        n = event["n"]
+        is_marked = event.get("redelivered")
         if n in self.rejected or (n > self.sent and self.kind != "schedule"):
             yield "invented: it was rejected or never sent"
         if n in seen.ids:
@@ -95,7 +107,8 @@ class Stream:
             yield f"reordered: it arrived after {seen.highest}"
         if self.rule.retained and self.offsets.setdefault(n, event["offset"]) != event["offset"]:
             yield f"reordered: it was at offset {self.offsets[n]} before"
-        seen.ids[n], seen.highest = event.get("id"), max(seen.highest, n)
+        seen.ids[n] = event.get("id")
+        seen.highest = max(seen.highest, n)
         if not is_marked:
             seen.unmarked.add(n)
 
@@ -121,7 +134,9 @@ class Stream:
 
 class Checker:
     def __init__(self):
-        self.streams, self.violations, self.torn_records = {}, [], 0
+        self.streams = {}
+        self.violations = []
+        self.torn_records = 0
         self._position = 0
 
     def add(self, event):

@@ -12,7 +12,8 @@ from runner import Program, on_host
 
 SERVERS = "abcde"
 # A restart hides a leak, so these two run from the first fault to the restore. In the calm phase, the first one leads.
-LONG_LIVED, MORTAL = "ab", "cde"
+LONG_LIVED = "ab"
+MORTAL = "cde"
 VOLUME_BYTES = 512 << 20
 # Small caches and short windows fill early, so what still grows afterwards is a leak.
 SETTINGS = """
@@ -23,7 +24,9 @@ SETTINGS = """
 
 class Cluster:
     def __init__(self, runner, network):
-        self.runner, self.network, self.era = runner, network, "original"
+        self.runner = runner
+        self.network = network
+        self.era = "original"
         addresses = {name: f"{network.ips[name]}:8080" for name in SERVERS}
         self._servers = harness.Cluster(
             SERVERS, addresses=addresses, arguments=SETTINGS.split(), binary="old/restante", directory=Path(), secure=True

@@ -15,7 +15,9 @@ FULL_DISK_FREE_BYTES = 24 << 20
 
 class Faults:
     def __init__(self, cluster, random):
-        self.cluster, self.programs, self.random = cluster, cluster.runner.programs, random
+        self.cluster = cluster
+        self.programs = cluster.runner.programs
+        self.random = random
         # By P6, messages must flow during these.
         self.tolerated = [
             self.kill_leader,

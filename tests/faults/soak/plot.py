@@ -7,7 +7,11 @@ from html import escape
 
 from resources import MIB, RESOURCES
 
-LEFT, WIDTH, LEGEND, HEIGHT, GAP = 60, 860, 280, 140, 56
+LEFT = 60
+WIDTH = 860
+LEGEND = 280
+HEIGHT = 140
+GAP = 56
 COLORS = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#000000", "#999999", "#882255"]
 PANELS = [
     *(("server", name, it.title, it.unit) for name, it in RESOURCES.items()),
@@ -26,7 +30,8 @@ def text(x, y, content, style=""):
 
 
 def panel(title, series, timeline, window):
-    start, seconds = timeline[0]["time"], max(1, timeline[-1]["time"] - timeline[0]["time"])
+    start = timeline[0]["time"]
+    seconds = max(1, timeline[-1]["time"] - timeline[0]["time"])
     levels = ticks(max((value for points in series.values() for _, value in points), default=1), 5)
 
     def x(time):
@@ -54,7 +59,8 @@ def panel(title, series, timeline, window):
         column, row = divmod(index, len(COLORS))
         style = f'fill="none" stroke="{COLORS[row]}" stroke-dasharray="{"4 2" if column else "none"}"'
         yield f'<polyline points="{" ".join(f"{x(time)},{y(value)}" for time, value in points)}" {style}/>'
-        left, top = WIDTH + 12 + 130 * column, 14 + 15 * row
+        left = WIDTH + 12 + 130 * column
+        top = 14 + 15 * row
         yield f'<path d="M{left} {top - 4}h16" {style}/>' + text(left + 20, top, name)
 
 

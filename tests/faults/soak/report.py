@@ -11,7 +11,8 @@ import resources
 from checker import RULES, Checker
 
 COLUMNS = ["send", "acked", "rejected", "unknown", "got", "repeated"]
-FAILURES_SHOWN, PAUSE_SECONDS = 50, 8
+FAILURES_SHOWN = 50
+PAUSE_SECONDS = 8
 
 
 def load(path):
@@ -66,7 +67,8 @@ def report(evidence):
     """Returns the exit status."""
     timeline = load(evidence / "timeline.jsonl")
     faults = sum(entry["kind"] == "fault" for entry in timeline)
-    lines, failures = [f"{(timeline[-1]['time'] - timeline[0]['time']) / 60:.0f} minutes, {faults} faults"], []
+    lines = [f"{(timeline[-1]['time'] - timeline[0]['time']) / 60:.0f} minutes, {faults} faults"]
+    failures = []
     for check in [check_history, list_pauses, check_resources]:
         shown, found = check(evidence, timeline)
         lines += ["", *shown]

@@ -58,7 +58,8 @@ def trends(samples, calm_start, calm_end):
     for name, resource in RESOURCES.items():
         found = []
         for server in sorted({it["server"] for it in samples}):
-            own, thirds = [it for it in samples if it["server"] == server and name in it], [[], [], []]
+            own = [it for it in samples if it["server"] == server and name in it]
+            thirds = [[], [], []]
             for sample in own:
                 thirds[int(3 * (sample["time"] - start) / (end - start))].append(sample[name] / resource.unit)
             if all(thirds):

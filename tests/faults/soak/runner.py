@@ -55,8 +55,12 @@ class Program:
 
 class Runner:
     def __init__(self, evidence):
-        self.evidence, self.history = evidence, evidence / "history.jsonl"
-        self.programs, self.checker, self.failures, self.started = {}, Checker(), 0, time.monotonic()
+        self.evidence = evidence
+        self.history = evidence / "history.jsonl"
+        self.programs = {}
+        self.checker = Checker()
+        self.failures = 0
+        self.started = time.monotonic()
         (evidence / "logs").mkdir()
         (evidence / "samples.jsonl").touch()
         self.history.touch()

@@ -17,12 +17,16 @@ from sampler import sampling
 from traffic import Traffic
 
 # The shares of the run. The upgrade counts towards the faults, and the restore takes what it needs.
-OLD, FAULTS, CALM = 0.05, 0.45, 0.5
+OLD = 0.05
+FAULTS = 0.45
+CALM = 0.5
 
 
 class Soak:
     def __init__(self, runner, cluster, options):
-        self.runner, self.cluster, self.seconds = runner, cluster, 60 * options.minutes
+        self.runner = runner
+        self.cluster = cluster
+        self.seconds = 60 * options.minutes
         self.fault_seconds = options.fault_seconds or min(options.minutes / 2, 60)
         self.faults = Faults(cluster, random.Random(options.seed))
 

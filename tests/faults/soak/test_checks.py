@@ -64,7 +64,9 @@ class History(unittest.TestCase):
         self.expect("invented", "task", [event("send", 0), *got(0), event("rejected", 0)])
 
     def test_join_follows_its_dependencies_once(self):
-        first, second, join = sent(1) + got(0, part=0), got(0, part=1), got(0, results=[[0, 0], [0, 1]])
+        first = sent(1) + got(0, part=0)
+        second = got(0, part=1)
+        join = got(0, results=[[0, 0], [0, 1]])
         self.expect("", "flow", first + second + join)
         self.expect("lost", "flow", first + second)
         self.expect("doubled", "flow", first + second + join + join)
@@ -79,7 +81,8 @@ class History(unittest.TestCase):
         self.expect("lost", "backlog", sent(2, era="original") + got(0))
 
     def test_growing_file_is_read_once_despite_a_torn_record(self):
-        record, checker = "\n" + json.dumps(event("send", 0, stream="task/test")), Checker()
+        record = "\n" + json.dumps(event("send", 0, stream="task/test"))
+        checker = Checker()
         with tempfile.NamedTemporaryFile(buffering=0) as file:
             for character in record + record[:20] + record:
                 file.write(character.encode())

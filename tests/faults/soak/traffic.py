@@ -57,7 +57,9 @@ DECLARATIONS = [
 
 class Traffic:
     def __init__(self, runner, cluster):
-        self.runner, self.cluster, self._expected = runner, cluster, set()
+        self.runner = runner
+        self.cluster = cluster
+        self._expected = set()
         for declaration in DECLARATIONS:
             cluster.cli(declaration, release="old")
         self._token = cluster.cli("token create app", release="old").strip()
@@ -87,7 +89,8 @@ class Traffic:
 
     def until_flowing(self, prefix="", seconds=TIMEOUT_SECONDS):
         """Waits until each stream with this prefix delivers a message that is sent from now on."""
-        checker, era = self.runner.checker, self.cluster.era
+        checker = self.runner.checker
+        era = self.cluster.era
         checker.read(self.runner.history)
         before = {name: max(stream.sent, stream.highest(era)) for name, stream in checker.streams.items()}
 
@@ -101,7 +104,8 @@ class Traffic:
 
     def drain(self):
         """Stops the senders, and then the others once everything has arrived."""
-        runner, era = self.runner, self.cluster.era
+        runner = self.runner
+        era = self.cluster.era
         runner.stop(*SENDERS, ask=lambda _: Path(f"stop-{era}").touch())
         with runner.attempt():
             runner.until_none("everything has arrived", lambda: runner.checker.losses(era), 2 * TIMEOUT_SECONDS)

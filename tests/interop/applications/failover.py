@@ -96,7 +96,8 @@ def acked(queue: str) -> int:
     return 0
 
 
-numbers, has_killed = count(1), threading.Event()
+numbers = count(1)
+has_killed = threading.Event()
 shop = f"127.0.0.1:{free_port()}"
 site = f"127.0.0.1:{free_port()}"
 
@@ -132,6 +133,7 @@ with Cluster() as cluster, ExitStack() as stack:
         sender.result()
 
     list(pool.map(lambda check: check(), [check for of_sender in checks for check in of_sender]))
-    orders, users = sum(map(len, checks[0::2])), sum(map(len, checks[1::2]))
+    orders = sum(map(len, checks[0::2]))
+    users = sum(map(len, checks[1::2]))
     assert [acked(queue) for queue in QUEUES] == [orders, orders, users]
 print(f"{orders} orders and {users} sign-ups, through the death of the leader")

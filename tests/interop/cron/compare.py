@@ -17,9 +17,11 @@ from typing import NamedTuple
 
 from croniter import CroniterError, croniter
 
-HOUR, DAY = 3600, 86400
+HOUR = 3600
+DAY = 86400
 # Zones are compared from 2021 to 2024, on which all recent versions of the zone data agree.
-START, END = 1609459200, 1735689600
+START = 1609459200
+END = 1735689600
 OCCURRENCES = 6
 ZONES = """America/New_York Europe/Paris Europe/Dublin Australia/Sydney America/St_Johns Africa/Casablanca Africa/Cairo
     America/Havana America/Santiago America/Nuuk Antarctica/Troll Australia/Lord_Howe Pacific/Chatham""".split()
@@ -162,7 +164,9 @@ def classify(restante, library, case, instant, is_extra):
     change = min(clock_changes(case.zone), key=lambda change: abs(change.at - instant), default=None)
     if change is None:
         return None
-    since, length, local = instant - change.at, abs(change.shift), local_time(case.zone, instant)
+    since = instant - change.at
+    length = abs(change.shift)
+    local = local_time(case.zone, instant)
     fields = case.expression.split()
     if len(fields) == 1:
         fields = ["0", "*" if fields == ["@hourly"] else "0", "*", "*", "*"]
@@ -228,7 +232,9 @@ def main():
     options = parser.parse_args()
     # Use the pinned tzdata package instead of the system's files.
     zoneinfo.reset_tzpath([])
-    restante, rng, failures = Restante(options.restante), random.Random(options.seed), []
+    restante = Restante(options.restante)
+    rng = random.Random(options.seed)
+    failures = []
 
     def ask(library, cases):
         return map(ask_croniter, cases) if library == "croniter" else ask_cron_parser(options.cron_parser, cases)
@@ -253,7 +259,8 @@ def main():
                 failures.append(f"{kind}: {library} now reads {case.expression!r} as {show(case, theirs)}")
 
         asked = [case for case in ours if library == "croniter" or not cron_parser_gives_up(case, ours[case])]
-        seen, equal = collections.Counter(), 0
+        seen = collections.Counter()
+        equal = 0
         for case, theirs in zip(asked, ask(library, asked), strict=True):
             kinds = differences(restante, library, case, ours[case], theirs)
             equal += not kinds
@@ -265,7 +272,8 @@ def main():
             print(f"  {seen[kind]:4} {kind}")
         failures += [f"no longer seen with {library}: {kind}" for kind in sorted(expected - set(seen))]
 
-    document, kinds = DOCUMENT.read_text(), {kind for kind, *_ in SYNTAX}.union(*expected_kinds.values())
+    document = DOCUMENT.read_text()
+    kinds = {kind for kind, *_ in SYNTAX}.union(*expected_kinds.values())
     failures += [f"{DOCUMENT.name} has no row for: {kind}" for kind in sorted(kinds) if f"| {kind} |" not in document]
     if failures:
         sys.exit("\n".join([*failures[:20], f"{len(failures)} undocumented differences"]))

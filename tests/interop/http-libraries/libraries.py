@@ -50,7 +50,8 @@ class Libraries(unittest.TestCase):
         later.start()
         with connect_sse(http, "GET", "/clients/sse/inbox/events") as source:
             messages = (event for event in source.iter_sse() if event.event == "message")
-            first, second = next(messages), next(messages)
+            first = next(messages)
+            second = next(messages)
         later.join()
         self.assertEqual((first.json()["payload"], first.json()["payload_json"]), (DOCUMENT, json.loads(DOCUMENT)))
         with connect_sse(http, "GET", "/clients/sse/inbox/events", headers={"Last-Event-ID": first.id}) as source:

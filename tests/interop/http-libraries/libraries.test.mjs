@@ -65,7 +65,8 @@ test("a topic stream resumes without a gap or a duplicate", options, async (cont
 });
 
 test("a WebSocket forwards a received frame, and gets its ids back", options, async (context) => {
-  const [alice, bob] = [await openSocket(context, "alice"), await openSocket(context, "bob")];
+  const alice = await openSocket(context, "alice");
+  const bob = await openSocket(context, "bob");
   alice.socket.send('{"type": "send", "to": "bob", "payload_json": [1.10, 9007199254740993]}');
   const { from, ...received } = await bob.next("message");
   const id = 0.9743152868034297;

@@ -83,7 +83,8 @@ class Case:
         for user in users:
             self.lines += [f"user {user}", f"topic {MARKER}", f"topic write {RESERVED}"]
 
-        self.users, self.attempts = users, []
+        self.users = users
+        self.attempts = []
         for client_id in draw.sample(PLAIN_IDS, 2) + draw.sample(SPECIAL_IDS, 2) + [LONG_ID] * (seed % 3 == 0):
             client = Client(draw.choice(users), client_id, draw.choice([4, 5]), draw.randint(0, 1), draw.random() < 0.5)
             topics = sorted({self.topic(client) for _ in range(14)})
@@ -112,7 +113,8 @@ class Case:
 
     def topic(self, client):
         """Returns a topic that a line matches for this client, or nearly does."""
-        draw, levels = self.random, []
+        draw = self.random
+        levels = []
         user, client_id = (client.user, client.id) if draw.random() < 0.75 else (draw.choice(USERS), draw.choice(PLAIN_IDS))
         for level in draw.choice(self.rule_filters):
             if level == "#":

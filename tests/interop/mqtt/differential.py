@@ -109,7 +109,8 @@ class Player:
     @contextmanager
     def awaiting_will(self, will):
         """Waits at the end of the block until the will is published."""
-        watcher, topic = self.connections["wills"], self.name(will.topic)
+        watcher = self.connections["wills"]
+        topic = self.name(will.topic)
         watcher.subscribe([(topic, 1)])
         watcher.receive_replies()
         yield
@@ -128,7 +129,8 @@ class Player:
 
     def await_marker(self, client):
         """Returns whether anything arrived before the marker."""
-        connection, events = self.connections[client], self.events[client]
+        connection = self.connections[client]
+        events = self.events[client]
         before = len(events)
         connection.receive_until(lambda: len(events) > before and events[-1][0] == self.marker_topic(client))
         if connection.open:
@@ -175,7 +177,8 @@ def canonical(client, events):
 def compare(script, brokers, counts):
     """Returns the first `Mismatch`, or `None`. Skips the steps that are not possible, so any part of a script is a script."""
     players = [Player(addresses) for addresses in brokers]
-    sessions, played = {}, []
+    sessions = {}
+    played = []
     try:
         for step in script:
             session = sessions.get(step.client)

@@ -21,7 +21,8 @@ from paho.mqtt.properties import Properties
 BALANCER = free_port()
 FOLDER = Path(sys.argv[1])
 # Each publisher sends this many messages in each of the rounds.
-MESSAGES, ROUNDS = 300, 3
+MESSAGES = 300
+ROUNDS = 3
 
 cluster = Cluster(timeout=120)
 # The clients' processes.
@@ -66,7 +67,9 @@ class Paho:
     """A paho client that publishes to its own topic and subscribes to all, at one QoS."""
 
     def __init__(self, qos, protocol, transport):
-        self.name, self.qos, self.lines = f"paho-{qos}", qos, []
+        self.name = f"paho-{qos}"
+        self.qos = qos
+        self.lines = []
         is_v5 = protocol == paho.MQTTv5
         self.client = paho.Client(
             paho.CallbackAPIVersion.VERSION2, self.name, None if is_v5 else False, protocol=protocol, transport=transport
@@ -87,7 +90,9 @@ class Program:
     """A client that publishes the lines of its input and prints the messages that it receives."""
 
     def __init__(self, name, qos, *commands):
-        self.name, self.qos, self.lines = name, qos, []
+        self.name = name
+        self.qos = qos
+        self.lines = []
         started = [subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) for command in commands]
         processes.extend(started)
         self.input = started[0].stdin

@@ -156,7 +156,8 @@ class Generator:
         self.messages = 0
 
     def script(self):
-        steps, online = [], set()
+        steps = []
+        online = set()
         while len(steps) < STEPS:
             client = self.pick(MEMBERS if self.uses("shares", 0.2) else CLIENTS)
             if client in MEMBERS:

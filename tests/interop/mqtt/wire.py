@@ -91,7 +91,9 @@ class Connection:
         self.socket = socket.create_connection(address, TIMEOUT_SECONDS)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.stream = self.socket.makefile("rb")
-        self.version, self.events, self.unreleased = version, events, unreleased
+        self.version = version
+        self.events = events
+        self.unreleased = unreleased
         self.withheld = ()
         self.awaited = set()  # The packets that the server owes, as (type, packet id).
         self.aliases = {}
@@ -100,7 +102,8 @@ class Connection:
 
     def connect(self, client_id, clean, properties, will, login=None):
         """`login` is a user name and a password."""
-        flags, payload = clean << 1, encode("text", client_id)
+        flags = clean << 1
+        payload = encode("text", client_id)
         if will:
             flags |= 4 | will.qos << 3 | will.retain << 5
             payload += self.encode_properties(will.properties) + encode("text", will.topic) + encode("bytes", will.payload)
@@ -115,7 +118,8 @@ class Connection:
         """Leaves the topic out if `alias` already stands for it."""
         if alias:
             properties += (("topic_alias", alias),)
-            known, self.aliases[alias] = self.aliases.get(alias), topic
+            known = self.aliases.get(alias)
+            self.aliases[alias] = topic
             topic = "" if known == topic else topic
         packet_id = self.expect(PUBACK if qos == 1 else PUBREC) if qos else b""
         self.send(PUBLISH, qos << 1 | retain, encode("text", topic) + packet_id + self.encode_properties(properties) + payload)
@@ -186,7 +190,8 @@ class Connection:
             self.send(PUBREL, 2, encode("H", packet_id))
 
     def handle_publish(self, flags, body):
-        topic, qos = decode("text", body), flags >> 1 & 3
+        topic = decode("text", body)
+        qos = flags >> 1 & 3
         packet_id = decode("H", body) if qos else 0
         properties = self.decode_properties(body)
         identifier = next((value for name, value in properties if name == "identifier"), 0)

@@ -47,7 +47,10 @@ class Transport(httpx.HTTPTransport):
 
 class Proxy:
     def __init__(self, name, origin, native, ca):
-        self.name, self.origin, self.native, self.ca = name, origin, native, ca
+        self.name = name
+        self.origin = origin
+        self.native = native
+        self.ca = ca
         self.tls = ssl.create_default_context(cafile=ca)
         self.http = self.client(BEARER)
 
@@ -128,7 +131,8 @@ def streams_a_message(proxy, client):
 
 def receives_own_publish(proxy, transport, address):
     """Whether an MQTT client receives what it has published. It reconnects and resends by itself."""
-    name, received = uuid.uuid4().hex, queue.Queue()
+    name = uuid.uuid4().hex
+    received = queue.Queue()
     client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, name, clean_session=False, transport=transport)
     client.tls_set_context(proxy.tls)
     client.ws_set_options(path="/mq/mqtt")
@@ -185,7 +189,8 @@ class Through(unittest.TestCase):
 
     @through_each
     def test_largest_message_passes(self, proxy):
-        client, payload = proxy.register(), "x" * (4 << 20)
+        client = proxy.register()
+        payload = "x" * (4 << 20)
         name = urllib.parse.unquote(client.split("/")[-1])
         proxy.call("POST", "/v1/messages", json={"to": name, "payload": payload}).raise_for_status()
         self.assertEqual(proxy.call("GET", f"{client}/inbox").json()["messages"][0]["payload"], payload)

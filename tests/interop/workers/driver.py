@@ -60,7 +60,8 @@ def throughout(seconds: float, check: Callable[[], None]) -> None:
 
 class Queue:
     def __init__(self, cluster: Cluster, **settings: object) -> None:
-        self.cluster, self.name = cluster, f"q{random.getrandbits(48):x}"
+        self.cluster = cluster
+        self.name = f"q{random.getrandbits(48):x}"
         self._ids: dict[str, int] = {}
         self.call("PUT", "", {"result_ttl_ms": 3_600_000, "backoff_ms": 10, **settings})
 
@@ -91,7 +92,8 @@ class Run:
     """One call of a handler."""
 
     def __init__(self, name: str, connection: socket.socket) -> None:
-        self.name, self._connection = name, connection
+        self.name = name
+        self._connection = connection
         self.interrupted = self.finished = False
 
     @property

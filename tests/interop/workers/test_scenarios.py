@@ -47,7 +47,8 @@ def test_killed_server(cluster: Cluster, worker: Worker, victim: str) -> None:
     queue = Queue(cluster, lease_ms=LEASE_SECONDS * 1000)
     queue.send("short", "long")
     worker.start(queue, concurrency=2)
-    short, long = worker.started("short"), worker.started("long")
+    short = worker.started("short")
+    long = worker.started("long")
     own = queue.consumers()[0]["server"]
     other = min(cluster.addresses.keys() - {own})
     cluster.make_leader(own if victim == "own leader" else other)
@@ -177,7 +178,8 @@ def test_unknown_task(cluster: Cluster, worker: Worker) -> None:
 
 def test_weights(cluster: Cluster, worker: Worker) -> None:
     """The heavy queue starts most of the jobs, and the light one some. A late lease may cost a queue its turn."""
-    heavy, light = Queue(cluster), Queue(cluster)
+    heavy = Queue(cluster)
+    light = Queue(cluster)
     heavy.send(*(f"heavy-{number}" for number in range(24)))
     light.send(*(f"light-{number}" for number in range(24)))
     worker.start(heavy, light, concurrency=1, WEIGHT="5")
@@ -226,7 +228,8 @@ def test_backpressure(cluster: Cluster, worker: Worker) -> None:
     queue = Queue(cluster, lease_ms=LEASE_SECONDS * 1000, max_attempts=1)
     queue.send("job")
     worker.start(queue, concurrency=2)
-    run, result = worker.started("job"), "x" * 100_000
+    run = worker.started("job")
+    result = "x" * 100_000
 
     def is_held() -> None:
         assert (queue.job("job")["state"], len(worker.runs)) == ("in_flight", 1)

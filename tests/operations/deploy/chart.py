@@ -18,7 +18,8 @@ import yaml
 from common import CHART, run, wait_until
 from kubernetes import Kubernetes, api, request
 
-WORK, VALUES = pathlib.Path(sys.argv[1]), pathlib.Path("tests/operations/deploy/values")
+WORK = pathlib.Path(sys.argv[1])
+VALUES = pathlib.Path("tests/operations/deploy/values")
 SERVICE = "restante.default.svc"
 cluster = Kubernetes(WORK, os.environ["RESTANTE"])
 
@@ -46,10 +47,8 @@ def execute(command, pod="restante-0", **options):
 def await_healthy(count, release="restante"):
     def is_healthy():
         stateful_set = api(f"/apis/apps/v1/namespaces/default/statefulsets/{release}")
-        status, pods = (
-            stateful_set["status"],
-            [pod for name, pod in cluster.running().items() if name.startswith(release)],
-        )
+        status = stateful_set["status"]
+        pods = [pod for name, pod in cluster.running().items() if name.startswith(release)]
         is_rolled_out = status.get("observedGeneration") == stateful_set["metadata"]["generation"]
         is_rolled_out &= status.get("readyReplicas") == status.get("updatedReplicas") == len(pods) == count
         if not is_rolled_out or not all(pod.is_ready for pod in pods):
@@ -75,7 +74,10 @@ class Traffic(threading.Thread):
         super().__init__(daemon=True)
         self.tls = ssl.create_default_context(cadata=secret("restante-tls", "ca.crt"))
         self.tls.verify_flags |= ssl.VERIFY_X509_STRICT
-        self.token, self.acked, self.errors, self.is_stopping = token, 0, collections.Counter(), False
+        self.token = token
+        self.acked = 0
+        self.errors = collections.Counter()
+        self.is_stopping = False
 
     def run(self):
         while not self.is_stopping:
@@ -94,7 +96,8 @@ class Traffic(threading.Thread):
         """Returns the errors since the last call."""
         target = self.acked + 10
         wait_until(lambda: f"messages flow: {self.errors}", lambda: self.acked >= target)
-        errors, self.errors = dict(self.errors), collections.Counter()
+        errors = dict(self.errors)
+        self.errors = collections.Counter()
         return errors
 
 

@@ -26,9 +26,12 @@ import traceback
 
 from common import run, wait_until
 
-GATEWAY, NODES, VOLUMES = "10.95.0.1", 5, 20
+GATEWAY = "10.95.0.1"
+NODES = 5
+VOLUMES = 20
 # How long DNS and Services keep answering with outdated addresses.
-DNS_LAG_SECONDS, SERVICE_LAG_SECONDS = 4, 1
+DNS_LAG_SECONDS = 4
+SERVICE_LAG_SECONDS = 1
 UNVERIFIED = ssl._create_unverified_context()
 
 
@@ -63,7 +66,8 @@ def api(path, method="GET", body=None):
 
 class Kubernetes:
     def __init__(self, work, binary):
-        self.work, self.binary = work, binary
+        self.work = work
+        self.binary = binary
         # Every pod that has been started, by uid.
         self.pods = {}
         self._addresses = (f"10.95.0.{number}" for number in itertools.count(10))
@@ -84,7 +88,8 @@ class Kubernetes:
         run("mount", "--bind", self.work / "resolv.conf", "/etc/resolv.conf")
 
     def _start_control_plane(self):
-        work, config = self.work, self.work / "kubeconfig"
+        work = self.work
+        config = self.work / "kubeconfig"
         run("openssl", "genrsa", "-out", work / "accounts.key")
         (work / "tokens.csv").write_text("admin,admin,1,system:masters\n")
         cluster = {"server": f"https://{GATEWAY}:6443", "insecure-skip-tls-verify": True}
@@ -148,7 +153,8 @@ class Kubernetes:
                     self.pods[uid] = Pod(self, spec, next(self._addresses))
                 if uid in self.pods:
                     self.pods[uid].spec = spec
-            slices, services = api("/apis/discovery.k8s.io/v1/endpointslices"), api("/api/v1/services")
+            slices = api("/apis/discovery.k8s.io/v1/endpointslices")
+            services = api("/api/v1/services")
             if slices and services:
                 state = {item["metadata"]["name"]: (item["spec"], []) for item in services["items"]}
                 for item in slices["items"]:
@@ -175,7 +181,8 @@ class Kubernetes:
         server.bind((GATEWAY, 53))
         while True:
             query, client = server.recvfrom(512)
-            labels, at = [], 12
+            labels = []
+            at = 12
             while query[at]:
                 labels.append(query[at + 1 : at + 1 + query[at]].decode())
                 at += 1 + query[at]
@@ -220,10 +227,18 @@ class Pod:
     """Runs one pod, as a kubelet would. All pods are in the namespace `default`."""
 
     def __init__(self, cluster, spec, address):
-        self.spec, self.address, self.name = spec, address, spec["metadata"]["name"]
-        self.is_ready, self.is_gone, self.process, self.exit_codes = False, False, None, []
-        self._binary, self._folder = cluster.binary, cluster.work / f"{self.name}-{address}"
-        self._work, self._netns, self._secrets = cluster.work, f"pod{address.split('.')[-1]}", {}
+        self.spec = spec
+        self.address = address
+        self.name = spec["metadata"]["name"]
+        self.is_ready = False
+        self.is_gone = False
+        self.process = None
+        self.exit_codes = []
+        self._binary = cluster.binary
+        self._folder = cluster.work / f"{self.name}-{address}"
+        self._work = cluster.work
+        self._netns = f"pod{address.split('.')[-1]}"
+        self._secrets = {}
         (self._container,) = spec["spec"]["containers"]
         self._security = spec["spec"]["securityContext"]
         self.log = self._folder / "log"
@@ -231,7 +246,8 @@ class Pod:
 
     def command(self, *arguments):
         """The command line that runs the image's program in this pod."""
-        root, user = self._folder / "root", "{runAsUser}:{runAsGroup}".format(**self._security)
+        root = self._folder / "root"
+        user = "{runAsUser}:{runAsGroup}".format(**self._security)
         mounts = [f"mount --bind -o {mode} {source} {root}{path}" for source, path, mode in self._mounts]
         variables = [f"{name}={value}" for name, value in self._environment.items()]
         chroot = [shutil.which("chroot"), f"--userspec={user}", f"--groups={self._security['fsGroup']}", root]
@@ -275,7 +291,8 @@ class Pod:
         return wait_until(f"{kind}/{name} exists", lambda: api(f"/api/v1/namespaces/default/{kind}/{name}"))
 
     def _create(self):
-        netns, root = self._netns, self._folder / "root"
+        netns = self._netns
+        root = self._folder / "root"
         run("ip", "netns", "add", netns)
         run("ip", "link", "add", netns, "up", "master", "br0", "type", "veth", "peer", "eth0", "netns", netns)
         commands = f"link set lo up\naddress add {self.address}/24 dev eth0\nlink set eth0 up\nroute add default via {GATEWAY}\n"
@@ -288,7 +305,8 @@ class Pod:
         self._mounts += [(device, device, "rw") for device in ("/dev/random", "/dev/urandom")]
         volumes = {volume["name"]: volume for volume in self.spec["spec"]["volumes"]}
         for mount in self._container["volumeMounts"]:
-            volume, source = volumes[mount["name"]], self._folder / mount["name"]
+            volume = volumes[mount["name"]]
+            source = self._folder / mount["name"]
             if claim := volume.get("persistentVolumeClaim"):
                 source = self._work / self._get("persistentvolumeclaims", claim["claimName"])["spec"]["volumeName"]
                 (source / "lost+found").mkdir(parents=True, exist_ok=True)
@@ -342,7 +360,9 @@ class Pod:
             command = [str(word) for word in self.command(*self._container["args"])]
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         self._report(False)
-        probes, due, failures = ["startupProbe"], collections.Counter(), collections.Counter()
+        probes = ["startupProbe"]
+        due = collections.Counter()
+        failures = collections.Counter()
         while self.process.poll() is None and not self._is_deleted():
             for name in [name for name in probes if due[name] <= time.monotonic()]:
                 probe = self._container[name]

@@ -42,7 +42,8 @@ def start_prometheus(stack, cluster):
     config["scrape_configs"][0]["static_configs"] = [{"targets": list(cluster.addresses.values())}]
     (cluster.init_directory / "prometheus.yml").write_text(yaml.safe_dump(config))
     shutil.copy("deploy/prometheus/alerts.yml", cluster.init_directory)
-    storage, listen = f"--storage.tsdb.path={WORK}/prometheus", f"--web.listen-address=127.0.0.1:{PROMETHEUS_PORT}"
+    storage = f"--storage.tsdb.path={WORK}/prometheus"
+    listen = f"--web.listen-address=127.0.0.1:{PROMETHEUS_PORT}"
     command = ["prometheus", f"--config.file={cluster.init_directory}/prometheus.yml", storage, listen]
     with open(WORK / "log", "a") as log:
         process = stack.enter_context(subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log))

@@ -16,7 +16,9 @@ from programs import Group, expect, fails, ok, restante, start_cluster
 from proxy import Proxy
 
 FOLDER, STORE, ROUTE = sys.argv[1:]
-PORT, USER, SECRET = 8333, "restante", "not-a-secret"
+PORT = 8333
+USER = "restante"
+SECRET = "not-a-secret"
 STORES = {
     "seaweedfs": f"weed server -dir=objects -ip=127.0.0.1 -s3 -s3.port={PORT} -master.volumeSizeLimitMB=64 -volume.max=64",
     "minio": f"minio server objects --address 127.0.0.1:{PORT}",
@@ -176,7 +178,8 @@ def restore_past_a_damaged_snapshot(cluster):
 
 def upload_one_object_for_40_seconds(cluster):
     cluster_id = wait_for_backup()
-    usual, proxy.bytes_per_second = proxy.bytes_per_second, 75_000
+    usual = proxy.bytes_per_second
+    proxy.bytes_per_second = 75_000
     Path("large").write_bytes(os.urandom(3_000_000))
     ok("queue", "send", "ticks", "--file", "large")
     listing = lambda: s3.list_objects_v2(Bucket="second", Prefix=f"production/{cluster_id}/log/").get("Contents", [])
@@ -187,7 +190,8 @@ def upload_one_object_for_40_seconds(cluster):
 
 os.chdir(FOLDER)
 subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-direct, proxy = f"http://127.0.0.1:{PORT}", Proxy(PORT)
+direct = f"http://127.0.0.1:{PORT}"
+proxy = Proxy(PORT)
 os.environ.update(
     AWS_ACCESS_KEY_ID=USER,
     AWS_SECRET_ACCESS_KEY=SECRET,

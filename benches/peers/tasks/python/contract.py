@@ -9,7 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import redis
 
-ROLE, ADDRESS, JOBS = sys.argv[1], sys.argv[2], int(sys.argv[3])
+ROLE = sys.argv[1]
+ADDRESS = sys.argv[2]
+JOBS = int(sys.argv[3])
 SINGLE = sys.argv[4:] == ["single"]
 
 _seen = set()

@@ -105,7 +105,8 @@ def without_none(options: Mapping[str, Any]) -> dict[str, Any]:
 def servers(given: str | Iterable[str] | None) -> list[str]:
     source = "argument 'servers'"
     if given is None:
-        given, source = os.environ.get("RESTANTE_SERVERS") or DEFAULT_SERVERS, "RESTANTE_SERVERS"
+        given = os.environ.get("RESTANTE_SERVERS") or DEFAULT_SERVERS
+        source = "RESTANTE_SERVERS"
     if isinstance(given, bytes) or not isinstance(given, Iterable):
         raise TypeError(f"{source}: expected a str or a list of str, not {type(given).__name__}")
     addresses = [_address(address, source) for address in (given.split(",") if isinstance(given, str) else given)]

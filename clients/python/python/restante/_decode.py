@@ -43,7 +43,8 @@ def _duration(milliseconds: int) -> timedelta:
 
 @functools.cache
 def _decoder(annotation: Any) -> Callable[[Any], Any]:
-    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    origin = typing.get_origin(annotation)
+    arguments = typing.get_args(annotation)
     if annotation is timedelta:
         return _duration
     if annotation is datetime:
@@ -65,7 +66,8 @@ def _decoder(annotation: Any) -> Callable[[Any], Any]:
 
 
 def _field_decoder(field: dataclasses.Field[Any]) -> Callable[[Any], Any]:
-    name, annotation = field.name, typing.cast(Any, field.type)
+    name = field.name
+    annotation = typing.cast(Any, field.type)
     if typing.get_origin(annotation) is typing.Annotated:
         annotation, read = typing.get_args(annotation)
         return lambda data: _decoder(annotation)(read(data))

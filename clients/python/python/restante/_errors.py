@@ -250,7 +250,9 @@ def job_error(queue: str, job: JobInfo, task: str | None = None) -> JobError:
         error = JobExpiredError(f"{subject} has expired")
     else:
         error = JobForgottenError(f"{subject} has left no record; set or raise the queue's result_ttl to keep results")
-    error.code, error.job, error.queue = job.state, job, queue
+    error.code = job.state
+    error.job = job
+    error.queue = queue
     return error
 
 

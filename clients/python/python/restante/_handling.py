@@ -27,7 +27,8 @@ def describe(error: object) -> str:
     text = _shorten(f"{type(error).__name__}: {report}")
     if error.__traceback__ is not None:
         text += b"\n"
-        trace, room = b"".join(map(_shorten, report.format())).rstrip(), _ERROR_BYTES_MAX - len(text)
+        trace = b"".join(map(_shorten, report.format())).rstrip()
+        room = _ERROR_BYTES_MAX - len(text)
         text += trace if len(trace) <= room else _OMISSION + trace[len(_OMISSION) - room :]
     return text.decode(errors="ignore")
 

@@ -48,8 +48,10 @@ class Server:
     """
 
     def __init__(self, program: Path, directory: Path) -> None:
-        self.program, self.address = program, _address()
-        self._directory, self._name = directory, f"test-{os.getpid()}"
+        self.program = program
+        self.address = _address()
+        self._directory = directory
+        self._name = f"test-{os.getpid()}"
         self._process: subprocess.Popen[bytes] | None = None
         self._has_served = False
 

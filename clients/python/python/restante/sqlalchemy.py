@@ -72,7 +72,8 @@ class Outbox:
         self._tasks = _checked("tasks", tasks, Tasks)
         self.table = _define(table, _checked("metadata", metadata, sa.MetaData))
         self._records = None if records is None else RecordTopic(tasks.client, records)
-        self._relay, self._is_relaying = Relay(tasks, self._connect, self._records), relay
+        self._relay = Relay(tasks, self._connect, self._records)
+        self._is_relaying = relay
         if relay:
             self._relay.run_in_workers()
 

@@ -42,7 +42,8 @@ export class Plan {
   #chain({ stages }: AnyFlow, after: PlannedJob | undefined, nextQueue: string): PlannedJob {
     let previous: PlannedJob | undefined;
     for (let at = 0; at < stages.length; at++) {
-      const [stage, next] = [stages[at] as Stage, stages[at + 1]];
+      const stage = stages[at] as Stage;
+      const next = stages[at + 1];
       const before = previous ?? after;
       if (!Array.isArray(stage)) {
         if (stage.binding && !before) {

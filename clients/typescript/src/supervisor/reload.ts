@@ -31,7 +31,8 @@ export async function watchSources(module: string, changed: (file: string) => vo
       const file = [...known.keys(), ...current.keys()].find((it) => known.get(it) !== current.get(it));
       // A compiler or a checkout writes many files, so the reload waits for a scan without changes.
       if (pending && !file) changed(pending);
-      [known, pending] = [current, file];
+      known = current;
+      pending = file;
     }
   };
   void poll(await scan());

@@ -99,7 +99,10 @@ export class WorkerProcess {
 
   /** Lets it take jobs once it is prepared, with `taken` fewer slots than its concurrency. */
   work(taken: number): void {
-    if (this.state === "prepared") [this.state, this.#workingSince] = ["working", performance.now()];
+    if (this.state === "prepared") {
+      this.state = "working";
+      this.#workingSince = performance.now();
+    }
     if (this.state !== "working" || taken === this.#taken) return;
     this.#taken = taken;
     this.#order({ type: "work", taken });

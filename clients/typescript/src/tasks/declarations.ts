@@ -53,7 +53,9 @@ export class Declarations {
   constructor(client: Client, options: DeclarationOptions, tasks: ReadonlyMap<string, { queue: string }>) {
     const { queues, complete = true } = options;
     if (typeof complete !== "boolean") throw invalid(`complete must be a boolean, but is ${show(complete)}`);
-    [this.#client, this.#complete, this.#tasks] = [client, complete, tasks];
+    this.#client = client;
+    this.#complete = complete;
+    this.#tasks = tasks;
     this.application = this.#name("application", options.application);
     this.release = this.#name("release", options.release);
     this.#settings = new Map(Object.entries(queues ?? {}));

@@ -94,7 +94,8 @@ export class Release {
   watch(): () => void {
     const stopped = new AbortController();
     this.#signal = stopped.signal;
-    let [isChecking, reported] = [false, ""];
+    let isChecking = false;
+    let reported = "";
     const timer = setInterval(async () => {
       if (isChecking) return;
       isChecking = true;
@@ -147,7 +148,8 @@ export class Release {
 
   async #declare(id: number): Promise<void> {
     const { application, complete, queues } = this.#manifest;
-    const [path, defaults] = [`/releases/${id}`, application && complete ? this.#manifest.defaults : undefined];
+    const path = `/releases/${id}`;
+    const defaults = application && complete ? this.#manifest.defaults : undefined;
     for (const [name, settings] of queues) {
       if (!defaults && isEmpty(settings)) continue;
       await this.#put(path, "queue", name, { settings, defaults }).catch((error) => {

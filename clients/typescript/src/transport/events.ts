@@ -53,7 +53,9 @@ export async function* streamMessages<T>(
 
 /** @param watch Starts a timeout for the next chunk. It does not run while the caller handles an event. */
 async function* parse(body: AsyncIterable<string>, watch: () => () => void) {
-  let [partial, name, data] = ["", "", ""];
+  let partial = "";
+  let name = "";
+  let data = "";
   let cancel = watch();
   try {
     for await (const chunk of body) {
@@ -66,7 +68,8 @@ async function* parse(body: AsyncIterable<string>, watch: () => () => void) {
         if (line.startsWith("data:")) data += line.slice(5);
         if (line !== "") continue;
         yield { name, data };
-        [name, data] = ["", ""];
+        name = "";
+        data = "";
       }
       cancel = watch();
     }

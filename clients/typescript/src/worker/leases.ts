@@ -364,7 +364,8 @@ function coalesce(entries: Entry[]): [Wire["SettlementRequest"][], number] {
   const ranges: Wire["SettlementRequest"][] = [];
   let bytes = 0;
   for (const [index, { tag, to, settlement }] of entries.entries()) {
-    const [last, previous] = [ranges.at(-1), entries[index - 1]];
+    const last = ranges.at(-1);
+    const previous = entries[index - 1];
     if (last && previous?.tag === tag - 1 && previous.settlement === settlement) {
       last.to = to ?? tag;
       continue;

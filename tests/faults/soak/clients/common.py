@@ -12,7 +12,8 @@ import time
 import restante
 
 SERVERS = os.environ["RESTANTE_SERVERS"].split(",")
-HOSTS, PORT = [server.partition(":")[0] for server in SERVERS], 8080
+HOSTS = [server.partition(":")[0] for server in SERVERS]
+PORT = 8080
 CA, TOKEN, PROGRAM, ERA = (os.environ[name] for name in ["RESTANTE_CA", "RESTANTE_TOKEN", "PROGRAM", "ERA"])
 TLS = ssl.create_default_context(cafile=CA)
 

@@ -11,7 +11,8 @@ from pathlib import Path
 import paho.mqtt.client as mqtt
 from common import ERA, HOSTS, PORT, TLS, TOKEN, announce, paced, record, run
 
-DEVICES, BURST = 8, 3
+DEVICES = 8
+BURST = 3
 
 
 class Client(mqtt.Client):
@@ -43,7 +44,9 @@ def serve(client, until):
 
 
 def publish(number):
-    client, qos, in_flight = session(f"device-{number}"), 1 + number % 2, {}
+    client = session(f"device-{number}")
+    qos = 1 + number % 2
+    in_flight = {}
     client.will_set(f"status/{number}", "offline", qos=1, retain=True)
     client.on_publish = lambda _client, _data, packet, *_: record("acked", **in_flight.pop(packet))
     for count in paced(0.25):

@@ -8,8 +8,11 @@ from common import announce, connect, paced, patiently, record, record_delivery,
 
 ROLE, RELEASE = sys.argv[1:]
 client = connect()
-inbox, backlog, keyed = client.inbox(RELEASE), client.queue("backlog"), client.queue("keyed")
-ledger, results = client.topic("ledger"), client.topic("results")
+inbox = client.inbox(RELEASE)
+backlog = client.queue("backlog")
+keyed = client.queue("keyed")
+ledger = client.topic("ledger")
+results = client.topic("results")
 
 
 def produce(name, to, bursts_per_second, burst, padding=0, **options):

@@ -39,7 +39,8 @@ def visit_native(message):
             raise ChildProcessError("the visit failed; its log says why")
         return
     try:
-        client, name = connect(servers=random.sample(SERVERS, len(SERVERS)), send_timeout=TIMEOUT), new_name()
+        client = connect(servers=random.sample(SERVERS, len(SERVERS)), send_timeout=TIMEOUT)
+        name = new_name()
         held = [client.queue("empty").consume(name=name)]
         # An abandoned reply inbox stays for an hour, so with many, the catalog would grow for that long after the faults.
         if is_polite(message) or message["n"] % 20 == 1:
@@ -58,7 +59,8 @@ def visit_native(message):
 
 
 def visit_mqtt(message):
-    name, answers = new_name(), {}
+    name = new_name()
+    answers = {}
     client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, name, protocol=mqtt.MQTTv5)
     client.tls_set_context(TLS)
     client.username_pw_set("app", TOKEN)
@@ -102,7 +104,8 @@ def visit_http(message):
 
 
 def visit_amqp(message):
-    name, tls = new_name(), {"ca_certs": CA, "cert_reqs": ssl.CERT_REQUIRED}
+    name = new_name()
+    tls = {"ca_certs": CA, "cert_reqs": ssl.CERT_REQUIRED}
     connection = amqp.Connection(
         random.choice(SERVERS), "app", TOKEN, ssl=tls, confirm_publish=True, connect_timeout=TIMEOUT
     )

@@ -30,7 +30,9 @@ class Enqueuer(Handle):
         self, connection: Connection, settings: Mapping[str, QueueOptions], defaults: QueueOptions, declared: set[str]
     ) -> None:
         super().__init__(connection)
-        self._settings, self._defaults, self._declared = settings, defaults, declared
+        self._settings = settings
+        self._defaults = defaults
+        self._declared = declared
 
     async def declare(self, queue: str) -> None:
         settings = self._settings.get(queue, self._defaults)

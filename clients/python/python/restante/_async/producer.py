@@ -83,7 +83,8 @@ class Producer(Resource):
             raise closed("producer")
         native = await self._run(lambda it: it.producer(self.sender))
         # Another thread or task may have been faster. One assignment replaces the whole state, so that none sees half.
-        forks, fresh = _native.forks(), Producer(self._connection, native, self.sender)
+        forks = _native.forks()
+        fresh = Producer(self._connection, native, self.sender)
         if self._forks != forks:
             self.__dict__ = fresh.__dict__
 
@@ -178,7 +179,8 @@ class Producer(Resource):
             self._prune()
             failed = [pending for pending in self._unknown + self._not_stored if not pending._reported]
             bound = "at least " if _FAILURES_MAX in (len(self._unknown), len(self._not_stored)) else ""
-            self._unknown, self._not_stored = [], []
+            self._unknown = []
+            self._not_stored = []
         if not failed:
             return
         counts = sum(map(_count_failure, failed), Counter[str]())

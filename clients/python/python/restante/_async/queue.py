@@ -80,7 +80,8 @@ class Queue(Subscriber):
         Delayed and waiting jobs come first, then queued ones and dead letters, each from the oldest, and then ended
         ones from the newest. A job that changes its state meanwhile can be missed or seen twice.
         """
-        conditions, cursor = _arguments.job_filter(filter), None
+        conditions = _arguments.job_filter(filter)
+        cursor = None
         while True:
             jobs, cursor = await self._call("search", conditions, cursor, PAGE_SIZE)
             for job in jobs:

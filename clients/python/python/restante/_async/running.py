@@ -125,7 +125,8 @@ class _Termination:
     def forget_workers(self) -> None:
         """A forked child does not run its parent's workers, so SIGTERM must end it at once."""
         self._restore_default()
-        self.is_pending, self._workers = False, []
+        self.is_pending = False
+        self._workers = []
 
     def _stop_workers(self, number: int, frame: object) -> None:
         self.is_pending = True

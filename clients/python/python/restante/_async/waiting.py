@@ -66,7 +66,8 @@ async def wait(operation: _native.Operation[T], timeout: Duration | None = None)
 
 
 async def _wait_until_woken(operation: _native.Operation[T], timeout: float | None) -> T:
-    loop, token = asyncio.get_running_loop(), next(_tokens)
+    loop = asyncio.get_running_loop()
+    token = next(_tokens)
     wakeups = _wakeups.get(loop) or _wakeups.setdefault(loop, _Wakeups(loop))
     try:
         async with asyncio.timeout(timeout):

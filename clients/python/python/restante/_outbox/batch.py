@@ -30,7 +30,9 @@ class Batch:
     """
 
     def __init__(self, tasks: Tasks, producer: Producer, records: RecordTopic | None) -> None:
-        self._tasks, self._producer, self._records = tasks, producer, records
+        self._tasks = tasks
+        self._producer = producer
+        self._records = records
         self.sent: set[int] = set()
         self.rejected: dict[int, str] = {}
         self._unrecorded: list[tuple[Row, str]] = []
@@ -90,7 +92,8 @@ class Batch:
 
     def _write_records(self, records: RecordTopic) -> None:
         """A rejected record does not keep its row, which would be sent again after the idempotency window."""
-        acks, problems = [], list[str | None]()
+        acks = []
+        problems = list[str | None]()
         for row, record in self._unrecorded:
             try:
                 records.declare()

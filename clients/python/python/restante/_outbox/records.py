@@ -16,7 +16,9 @@ class RecordTopic:
     def __init__(
         self, client: Client, name: str, max_age: timedelta = MAX_AGE_DEFAULT, max_bytes: int = MAX_BYTES_DEFAULT
     ) -> None:
-        self.topic, self._max_age, self._max_bytes = client.topic(name), max_age, max_bytes
+        self.topic = client.topic(name)
+        self._max_age = max_age
+        self._max_bytes = max_bytes
         self._declared = client._connection.declarations()
 
     def declare(self) -> None:

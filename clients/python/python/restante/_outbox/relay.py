@@ -44,7 +44,9 @@ class Relay:
     def __init__(
         self, tasks: Tasks, connect: Callable[[], AbstractContextManager[Table]], records: RecordTopic | None
     ) -> None:
-        self._tasks, self._connect, self._records = tasks, connect, records
+        self._tasks = tasks
+        self._connect = connect
+        self._records = records
         # By `_native.forks()`, because a child inherits the lock in any state, and not the thread.
         self._states: dict[int, _State] = {}
         self._warn_at = 0.0
@@ -72,7 +74,8 @@ class Relay:
         """Has the thread read the table now. It neither waits nor raises, since the caller has already committed."""
         state = self._state
         with state.changed:
-            state.is_woken, state.is_closing = True, False
+            state.is_woken = True
+            state.is_closing = False
             state.changed.notify()
             if state.thread is None:
                 state.thread = threading.Thread(target=self._run, args=[state], name="restante-outbox", daemon=True)
@@ -87,7 +90,8 @@ class Relay:
         """Gives the thread a moment to send what this process has committed, and has it stop then."""
         state = self._state
         with state.changed:
-            state.is_closing, thread = True, state.thread
+            state.is_closing = True
+            thread = state.thread
             state.changed.notify()
         if thread:
             thread.join(_EXIT_SECONDS_MAX)
@@ -95,7 +99,8 @@ class Relay:
     def flush(self) -> int:
         """Sends what is due on the calling thread, and returns the number of jobs."""
         with self._connect() as table:
-            total, last = 0, table.last_id() or 0
+            total = 0
+            last = table.last_id() or 0
             while sent := self._send_up_to(table, last):
                 total += sent
             return total
@@ -118,7 +123,8 @@ class Relay:
     def _step(self, state: _State, table: Table) -> bool:
         """Makes one pass over the table, and waits until the next is due. Returns whether there is to be one."""
         with state.changed:
-            was_woken, state.is_woken = state.is_woken, False
+            was_woken = state.is_woken
+            state.is_woken = False
         last = table.last_id()
         sent = 0 if last is None else self._send_up_to(table, last)
         with state.changed:
@@ -130,7 +136,8 @@ class Relay:
 
     def _send_up_to(self, table: Table, last: int) -> int:
         """Tries each row at most once, so that any number of rejected rows cannot starve the later ones."""
-        sent, producer = 0, None
+        sent = 0
+        producer = None
         with ExitStack() as stack:
             for ids in table.batches(last):
                 if producer is None:

@@ -93,7 +93,8 @@ def new_row(uid: str, call: Call[Any], record: dict[str, Any] | None) -> dict[st
         options = {**call._options, "headers": message.headers}
     for name in options.keys() & {"delay", "ttl", "debounce", "max_wait"}:
         options[name] = _arguments.seconds(options[name])
-    key, deliver_at = options.pop("idempotency_key", None), options.pop("deliver_at", None)
+    key = options.pop("idempotency_key", None)
+    deliver_at = options.pop("deliver_at", None)
     # Two calls with the application's own key must make equal messages, so their delay stays relative.
     if key is None:
         key = f"outbox-{uid}"
@@ -148,7 +149,8 @@ class Table:
     """The table with the quoted name `name`, through one connection."""
 
     def __init__(self, name: str, transact: Transact) -> None:
-        self._name, self._transact = name, transact
+        self._name = name
+        self._transact = transact
 
     def _run(self, statement: str, **parameters: object) -> Any:
         return self._transact(lambda execute: execute(statement, parameters))
@@ -166,9 +168,11 @@ class Table:
 
         One query with `NOT EXISTS` would do, but takes quadratic time while a sudden backlog has no statistics.
         """
-        after, blocked = 0, set[str]()
+        after = 0
+        blocked = set[str]()
         while after < last and (page := self._page(after, last, blocked)):
-            after, left_behind = max(page), {}
+            after = max(page)
+            left_behind = {}
             if keys := set(page.values()) - {""}:
                 has_key, values = _has_key(keys)
                 others = f"{has_key} AND id < :after AND NOT ({_among(page)})"
@@ -184,7 +188,8 @@ class Table:
         is_blocked, values = _has_key(blocked)
         due = f"id > :after AND id <= :last AND retry_ms <= :now AND NOT ({is_blocked})"
         query = f"SELECT id, order_key, size FROM {self._name} WHERE {due} ORDER BY id LIMIT {BATCH_ROWS}"
-        page, total = dict[int, str](), 0
+        page = dict[int, str]()
+        total = 0
         for id, key, size in self._run(query, after=after, last=last, now=_now_ms(), **values):
             if (total := total + size) > BATCH_BYTES and page:
                 break

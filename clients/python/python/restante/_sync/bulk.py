@@ -22,7 +22,9 @@ class BulkAction:
     """
 
     def __init__(self, counts: list[JobCount], steps: _native.Stream) -> None:
-        self.counts, self._steps, self._has_more = counts, steps, True
+        self.counts = counts
+        self._steps = steps
+        self._has_more = True
         self.total = sum(count.jobs for count in counts)
         self.changed = self.skipped = 0
 

@@ -53,14 +53,16 @@ class FlowReader(Handle):
 
     def __init__(self, connection: Connection, timeout: Duration | None = None) -> None:
         super().__init__(connection)
-        self._timeout, self._started = _arguments.seconds(timeout), time.monotonic()
+        self._timeout = _arguments.seconds(timeout)
+        self._started = time.monotonic()
 
     def _job(self, key: Key) -> JobHandle:
         return JobHandle(self._connection, *key)
 
     def _acked(self, key: Key) -> JobInfo:
         """Waits until a job is acked. Raises `JobError` once it has failed, or waits for a job that has."""
-        job, may_wait = self._job(key), True
+        job = self._job(key)
+        may_wait = True
         while True:
             left = None if self._timeout is None else max(0.0, self._started + self._timeout - time.monotonic())
             is_last = not may_wait or (left is not None and left <= _FAILURE_CHECK_SECONDS)
@@ -83,7 +85,8 @@ class FlowReader(Handle):
 
     def _cause(self, key: Key) -> JobError | None:
         """The first failure among the jobs that one waits for. There is none if that job has just been retried."""
-        cause, pending = None, [key]
+        cause = None
+        pending = [key]
         # The caller may not be allowed to read all of them.
         with suppress(RejectedError):
             while pending:
@@ -192,7 +195,8 @@ class FlowReader(Handle):
                 key = continued.pop()
                 visit(key, self._job(key).details())
                 continue
-            batch, starts[-_JOBS_PER_READ:] = starts[-_JOBS_PER_READ:], []
+            batch = starts[-_JOBS_PER_READ:]
+            starts[-_JOBS_PER_READ:] = []
             pages = self._request("dependencies_of", batch, PAGE_SIZE, with_results)
             for (queue, id, start), page in zip(batch, pages, strict=True):
                 if page["more"]:

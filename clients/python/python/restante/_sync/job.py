@@ -145,10 +145,12 @@ class Job(Nackable):
 
     def dependencies(self) -> Iterator[Dependency]:
         """Iterates over the jobs that this one has waited for, with their results, in order and page by page."""
-        start, more = 0, True
+        start = 0
+        more = True
         while more:
             page = wait(self._inner.dependencies(start, PAGE_SIZE))
-            start, more = start + len(page["items"]), page["more"]
+            start = start + len(page["items"])
+            more = page["more"]
             for item in page["items"]:
                 yield decode(Dependency, item)
 
@@ -217,7 +219,8 @@ class JobHandle(Handle):
         more = True
         while more:
             page = self._call("dependencies", start, PAGE_SIZE, with_results)
-            start, more = start + len(page["items"]), page["more"]
+            start = start + len(page["items"])
+            more = page["more"]
             for item in page["items"]:
                 yield decode(Dependency, item)
 

@@ -89,7 +89,8 @@ def _track(project: _Project, task: Task[..., Any], run: TaskRun) -> Iterator[No
         yield
     except BaseException as error:
         # Reading it through `current_job` keeps `TaskInterrupted` from being raised in a receiver.
-        interruption, settings = current_job().interruption, project.options_of(task).settings
+        interruption = current_job().interruption
+        settings = project.options_of(task).settings
         if interruption == "cancelled" or (interruption == "timed_out" and _is_last_attempt(job, settings)):
             record.interrupt_attempt(job.attempt, interruption)
             _discard_connections()

@@ -88,7 +88,8 @@ class RestanteBackend(BaseTaskBackend):
             signals.task_enqueued.send(type(self), task_result=result)
 
         def send() -> None:
-            record.job, record.enqueued_at = call._send().id, datetime.now(UTC)
+            record.job = call._send().id
+            record.enqueued_at = datetime.now(UTC)
             project.write(record)
             announce()
 
@@ -118,7 +119,8 @@ class RestanteBackend(BaseTaskBackend):
             ImproperlyConfigured: This process does not have the task.
             NotImplementedError: The option `RECORDS` is `None`.
         """
-        project, result_id = self._project, str(result_id)
+        project = self._project
+        result_id = str(result_id)
         if project.records is None:
             return super().get_result(result_id)
         # The id often comes from a URL, and may be too long for a key.

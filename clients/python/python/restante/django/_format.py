@@ -19,7 +19,8 @@ from ._api import Task, normalize_json
 
 HEADER = "django-task"
 # The members of a payload whose arguments cannot all be named.
-_ARGS, _KWARGS = "*", "**"
+_ARGS = "*"
+_KWARGS = "**"
 
 
 class Header(pydantic.BaseModel):
@@ -148,7 +149,8 @@ def split_arguments(
         ValueError: They would fit no function.
     """
     if _ARGS in named:
-        args, kwargs = named[_ARGS], named.get(_KWARGS)
+        args = named[_ARGS]
+        kwargs = named.get(_KWARGS)
         if not (isinstance(args, list) and isinstance(kwargs, dict) and len(named) == 2):
             raise ValueError(f"expected only a list under '{_ARGS}' and an object under '{_KWARGS}'")
     else:
@@ -165,7 +167,8 @@ def is_misfit(task: Task[..., Any], error: TypeError) -> bool:
 
 
 def _split_named(task: Task[..., Any], named: Mapping[str, Any], positional: int) -> tuple[list[Any], dict[str, Any]]:
-    signature, kwargs = _signature(task), dict(named)
+    signature = _signature(task)
+    kwargs = dict(named)
     parameters = [it for it in signature.parameters.values() if it.kind <= Parameter.VAR_POSITIONAL]
     for number, parameter in enumerate(parameters, 1):
         if parameter.kind != Parameter.POSITIONAL_OR_KEYWORD and parameter.name in kwargs:

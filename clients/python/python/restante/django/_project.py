@@ -35,7 +35,10 @@ class Project(Tasks):
 
     def __init__(self, alias: str, params: object, sender: type) -> None:
         settings = _options.parse(alias, params)
-        self.alias, self.params, self.sender, self.options = alias, params, sender, settings.OPTIONS
+        self.alias = alias
+        self.params = params
+        self.sender = sender
+        self.options = settings.OPTIONS
         self._queues = settings.QUEUES
         self._has_imported = False
         keys: tuple[str, ...] = ("OPTIONS", "CLIENT")
@@ -62,7 +65,8 @@ class Project(Tasks):
         self.declared = functools.cache(self.declare)
 
     def _outbox_databases(self) -> list[str]:
-        given, place = self.options.OUTBOX, _options.place(self.alias, "OPTIONS", "OUTBOX")
+        given = self.options.OUTBOX
+        place = _options.place(self.alias, "OPTIONS", "OUTBOX")
         databases = [db.DEFAULT_DB_ALIAS] if given is True else given or []
         for database in databases:
             if database not in db.connections:
@@ -97,7 +101,8 @@ class Project(Tasks):
         return self._call(task, arguments, None)._as_step(into)
 
     def _call(self, task: Task[..., Any], arguments: Mapping[str, Any], header: _format.Header | None) -> Call[Any]:
-        name, options = task.module_path, self.options_of(task)
+        name = task.module_path
+        options = self.options_of(task)
         if (
             options.settings.own_queue_only
             and (own := _discovery.find_task(name) or task).queue_name != task.queue_name

@@ -70,12 +70,17 @@ class Child:
     """
 
     def __init__(self, plan: Plan, close_inherited: Callable[[], None]) -> None:
-        self._plan, self._close_inherited = plan, close_inherited
-        self.owner, self.status = secrets.token_hex(8), Status()
-        self.is_spare, self.has_attached = True, False
+        self._plan = plan
+        self._close_inherited = close_inherited
+        self.owner = secrets.token_hex(8)
+        self.status = Status()
+        self.is_spare = True
+        self.has_attached = False
         self.started = self.heard = time.monotonic()
         self.settler: int | None = None
-        self._kill_at, self._is_ending, self._leases = math.inf, False, b""
+        self._kill_at = math.inf
+        self._is_ending = False
+        self._leases = b""
         self.pipe, their_pipe = multiprocessing.Pipe()
         self._guard, their_guard = socket.socketpair()
         self._guard.setblocking(False)
@@ -103,7 +108,8 @@ class Child:
         """Reads what the process has sent, and ends it if it is stuck."""
         try:
             while self.pipe.poll():
-                self.status, self.heard = self.pipe.recv(), time.monotonic()
+                self.status = self.pipe.recv()
+                self.heard = time.monotonic()
                 self.has_attached |= self.status.phase in ("serving", "draining")
         except (EOFError, OSError):
             self.pipe.close()

@@ -92,7 +92,8 @@ class Codec:
     """
 
     def __init__(self, task: str, function: Callable[..., Any] | None, *, is_step: bool = False) -> None:
-        self._task, self._is_step = task, is_step
+        self._task = task
+        self._is_step = is_step
         self._function = function or _anything
         self._parameters = list(signature(self._function).parameters.values())[1 if is_step else 0 :]
         for parameter in self._parameters:

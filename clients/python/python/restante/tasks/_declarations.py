@@ -48,7 +48,8 @@ class Declarations(Handle):
     def __init__(self, tasks: Application, served: Iterable[str]) -> None:
         super().__init__(tasks._connection)
         self._tasks = tasks
-        self._settings, self._schedules = dict(tasks._given_settings), dict(tasks._schedules)
+        self._settings = dict(tasks._given_settings)
+        self._schedules = dict(tasks._schedules)
         own = {*self._settings, *(call.queue for call, _ in self._schedules.values())}
         own |= {task.queue for task in tasks._implemented.values()}
         self._queues = list(dict.fromkeys([*served, *sorted(own)]))
@@ -107,7 +108,8 @@ class Declarations(Handle):
         # Another process may have finished the declaration, but need not have had the same part of it.
         is_due = self._must_declare or self._is_superseded or self._id is None
         self._must_declare = state["pending"] or (is_due and not state["superseded"])
-        self._id, self._is_superseded = state["id"], state["superseded"]
+        self._id = state["id"]
+        self._is_superseded = state["superseded"]
         return state
 
     def _declare(self) -> None:

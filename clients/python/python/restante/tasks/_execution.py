@@ -79,7 +79,8 @@ class Execution(_current.RunningJob):
 
     def start(self) -> Coroutine[Any, Any, object] | None:
         """Calls the function. If that returns a coroutine, the caller passes it to `complete` on the event loop."""
-        job, plan = self.job, self.worker.plan
+        job = self.job
+        plan = self.worker.plan
         self._end_span = _spans.active and _spans.active.process(job, self.name)
         self._end_report = _spans.sentry and _spans.sentry.process(job, self.name)
         _current.execution.set(self)
@@ -95,7 +96,8 @@ class Execution(_current.RunningJob):
             self._reject(error)
             return None
         self.worker.jobs += 1
-        settings, tasks = task.settings, plan.tasks
+        settings = task.settings
+        tasks = plan.tasks
         if timeout := settings.timeout or plan.timeout:
             self.slot.set_timeout(timeout, settings.max_attempts, settings.delay_after(job.attempt))
         if tasks._around or tasks._after or tasks._on_failure:
@@ -140,7 +142,8 @@ class Execution(_current.RunningJob):
 
     async def complete(self, coroutine: Coroutine[Any, Any, object]) -> None:
         """Awaits the coroutine, and cancels it if the job is interrupted."""
-        value, error = None, None
+        value = None
+        error = None
         try:
             value = await running.call(lambda _: coroutine, AsyncJob(self.job))
         except BaseException as raised:
@@ -171,7 +174,8 @@ class Execution(_current.RunningJob):
             self._end_report("failed", error)
 
     def _decline(self, error: Decline) -> Outcome:
-        job, reason = self.job, _handling.describe(f"task {str(self.name)[:200]}: {error}")
+        job = self.job
+        reason = _handling.describe(f"task {str(self.name)[:200]}: {error}")
         level = logging.WARNING if self.worker.is_new_decline(reason) else logging.DEBUG
         log.log(level, "leaving job %d of queue %s to another worker: %s", job.id, job.queue, reason)
         self._settle(job.decline, reason, self.worker.plan.build)
@@ -212,16 +216,19 @@ class Execution(_current.RunningJob):
     def report_interruption(self, traceback: TracebackType | None) -> None:
         """Tells the hooks once: when the function has ended, or else when it counts as hung."""
         with _reporting:
-            is_first, self._is_reported = not self._is_reported, True
+            is_first = not self._is_reported
+            self._is_reported = True
         if is_first and (interruption := self.job.interruption):
             reason = "shutdown" if self.stop and self.stop.is_excused else interruption
             self._report(reason, TaskInterrupted(reason).with_traceback(traceback))
 
     def _report(self, outcome: Outcome, error: BaseException | None) -> None:
         if run := self._run:
-            tasks, has_failed = self.worker.plan.tasks, outcome in FAILURES
+            tasks = self.worker.plan.tasks
+            has_failed = outcome in FAILURES
             hooks = [*tasks._on_failure, *tasks._after] if has_failed else tasks._after
-            run.outcome, run.error = outcome, error
+            run.outcome = outcome
+            run.error = error
             run.will_retry = bool(hooks) and has_failed and self._will_retry()
             for hook in hooks:
                 hook.notify(self.worker.loop, run)
@@ -238,7 +245,8 @@ class Execution(_current.RunningJob):
         return limit is None or self.job.attempt < limit
 
     def _fail(self, error: BaseException) -> Outcome:
-        job, settings = self.job, self._task.settings
+        job = self.job
+        settings = self._task.settings
         if isinstance(error, Postpone):
             self._settle(job.postpone, error.delay)
             log.info("%s was postponed by %s", self, error.delay)
@@ -258,7 +266,8 @@ class Execution(_current.RunningJob):
         return "failed"
 
     def _retry(self, error: BaseException) -> None:
-        job, settings = self.job, self._task.settings
+        job = self.job
+        settings = self._task.settings
         log.error("%s failed in attempt %d", self, job.attempt, exc_info=error)
         chosen = error.delay if isinstance(error, Retry) else None
         delay = settings.delay_after(job.attempt) if chosen is None else chosen

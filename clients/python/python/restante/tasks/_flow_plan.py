@@ -97,7 +97,8 @@ class FlowPlan:
     def _node(self, queue: str, awaits: Sequence[Node], depends_on: Node | None) -> Node:
         node = Node(queue, self._options, None, awaits, depends_on, level=depends_on.level + 1 if depends_on else 0)
         for other in awaits:
-            other.dependent, node.level = node, max(node.level, other.level)
+            other.dependent = node
+            node.level = max(node.level, other.level)
         node.continues = any(other.continues for other in node.inputs)
         return node
 
@@ -106,12 +107,15 @@ class FlowPlan:
         node = None
         for stage in stages:
             if isinstance(stage, TaskStage):
-                node, policy = self._add_task(stage, node, source), stage.call._options.get("on_failure")
+                node = self._add_task(stage, node, source)
+                policy = stage.call._options.get("on_failure")
             else:
                 if node:
-                    source, node.is_held = node, True
+                    source = node
+                    node.is_held = True
                     self._roots.append(node)
-                node, policy = self._add_group(stage, source), stage.on_failure
+                node = self._add_group(stage, source)
+                policy = stage.on_failure
             if policy:
                 node.options = {**node.options, "on_failure": policy}
         assert node is not None
@@ -134,7 +138,8 @@ class FlowPlan:
             node = self._node(call.queue, (), source)
         elif previous.call is None and previous.awaits:
             # The task takes the place of the group's barrier.
-            node, previous.queue = previous, call.queue
+            node = previous
+            previous.queue = call.queue
         else:
             node = self._node(call.queue, [previous], None)
         node.call = call
@@ -182,7 +187,8 @@ def _move_barriers(nodes: Sequence[Node], queue: str) -> None:
     """Puts barriers into the queue of the first task that reads their members, whose worker may consume that."""
     for node in nodes:
         if node.call is None and not node.is_read:
-            node.queue, node.is_read = queue, True
+            node.queue = queue
+            node.is_read = True
             _move_barriers(node.awaits, queue)
 
 

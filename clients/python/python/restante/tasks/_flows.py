@@ -30,7 +30,8 @@ class Step(Generic[In, R]):
     __slots__ = ("_stages", "_tasks")
 
     def __init__(self, tasks: Sender, stages: Sequence[Stage]) -> None:
-        self._tasks, self._stages = tasks, stages
+        self._tasks = tasks
+        self._stages = stages
 
     def _parts(self) -> tuple[Sender, Sequence[Stage]]:
         return self._tasks, self._stages

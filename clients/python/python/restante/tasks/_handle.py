@@ -57,7 +57,9 @@ class TaskHandle(Generic[R]):
     __slots__ = ("_codec", "_connection", "duplicate", "id", "merged", "queue", "replaced")
 
     def __init__(self, connection: Connection, codec: Codec, queue: str, enqueued: Enqueued) -> None:
-        self._connection, self._codec, self.queue = connection, codec, queue
+        self._connection = connection
+        self._codec = codec
+        self.queue = queue
         self.id, self.duplicate, self.merged, self.replaced = enqueued
 
     def __repr__(self) -> str:
@@ -157,7 +159,9 @@ class FlowHandle(Generic[R]):
     """
 
     def __init__(self, connection: Connection, codecs: Mapping[str, Codec], last: Key | None) -> None:
-        self._connection, self._codecs, self._last = connection, codecs, last
+        self._connection = connection
+        self._codecs = codecs
+        self._last = last
 
     def __repr__(self) -> str:
         return f"<FlowHandle {self.id!r}>" if self._last else "<FlowHandle, not enqueued>"

@@ -33,7 +33,9 @@ class TaskRun:
     __slots__ = ("arguments", "error", "job", "name", "outcome", "result", "will_retry")
 
     def __init__(self, name: str, job: Job, arguments: dict[str, Any]) -> None:
-        self.name, self.job, self.arguments = name, job, arguments
+        self.name = name
+        self.job = job
+        self.arguments = arguments
         self.result: Any = None
         self.error: BaseException | None = None
         self.outcome: Outcome | None = None
@@ -47,14 +49,16 @@ class Hook:
     """Raises `TypeError` unless `function` suits the `kind` of hook, which passes `parameters`."""
 
     def __init__(self, kind: str, function: Callable[..., Any], *parameters: str) -> None:
-        self.kind, self.function = kind, function
+        self.kind = kind
+        self.function = function
         self.name = f"{kind} hook {getattr(function, '__qualname__', repr(function))}"
         if not callable(function):
             raise TypeError(f"{self.name}: expected a function, not {type(function).__name__}")
         try:
             signature(function, follow_wrapped=False).bind(*parameters)
         except TypeError:
-            expected, found = ", ".join(parameters), signature(function, follow_wrapped=False)
+            expected = ", ".join(parameters)
+            found = signature(function, follow_wrapped=False)
             raise TypeError(f"{self.name} must take the arguments ({expected}), but takes {found}") from None
         except ValueError:
             # Some built-in functions have no signature.
@@ -96,7 +100,8 @@ async def run_within(hooks: list[Hook], loop: EventLoop, run: TaskRun, task: Cal
     if hook.kind == "before_task":
         await hook.call(loop, run)
         return await run_within(hooks[1:], loop, run, task)
-    manager, context = hook.function(run), contextvars.copy_context()
+    manager = hook.function(run)
+    context = contextvars.copy_context()
 
     async def step(name: str, *arguments: object) -> None:
         if hook.is_async_generator:

@@ -40,7 +40,8 @@ def step_arguments(connection: Connection, codec: Codec, job: _native.Delivery) 
         pairs = (b"%b:%b" % (json.dumps(name).encode(), it) for name, it in (encoded | supplied).items())
         return codec.decode_arguments(b"{%b}" % b",".join(pairs))
 
-    reader, key = FlowReader(connection, 0), (job.queue, job.id)
+    reader = FlowReader(connection, 0)
+    key = (job.queue, job.id)
     try:
         with _postponing():
             if follows:

@@ -59,7 +59,8 @@ def _differences(place: _Place, sent: object, received: object) -> Iterator[tupl
     if _are_equal(sent, received):
         return
     yield place, sent, received
-    members, arrived = _members(sent), _members(received)
+    members = _members(sent)
+    arrived = _members(received)
     if isinstance(members, Mapping) and isinstance(arrived, Mapping):
         # The keys of an `Any` arrive as strings.
         arrived = {str(key): value for key, value in arrived.items()}

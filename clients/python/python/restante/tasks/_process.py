@@ -51,7 +51,8 @@ class StopRequests:
 
     def __init__(self, grace: float) -> None:
         self.signals: list[int] = []
-        self._grace, self._logged = grace, 0
+        self._grace = grace
+        self._logged = 0
 
     def log(self) -> None:
         for number in self.signals[self._logged :]:
@@ -113,7 +114,8 @@ def _probes(worker: Worker) -> AbstractContextManager[object]:
 
 
 def run_alone(plan: Plan) -> None:
-    worker, requests = Worker(plan, secrets.token_hex(8), "alone"), StopRequests(plan.grace)
+    worker = Worker(plan, secrets.token_hex(8), "alone")
+    requests = StopRequests(plan.grace)
 
     def stop(number: int) -> None:
         worker.stop(0 if requests.signals else plan.grace)

@@ -79,7 +79,11 @@ class StoredResults(Results[Any]):
         timeout: Duration | None,
         guard: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
-        self._connection, self._key, self._decode, self._timeout, self._guard = connection, key, decode, timeout, guard
+        self._connection = connection
+        self._key = key
+        self._decode = decode
+        self._timeout = timeout
+        self._guard = guard
 
     def outcomes(self) -> Iterator[Any]:
         with self._guard():

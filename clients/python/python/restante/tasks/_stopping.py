@@ -43,7 +43,8 @@ class Stop:
         Args:
             is_alone: Whether the process runs nothing but interrupted jobs.
         """
-        overdue, owner = execution.slot.overdue(), execution.owner
+        overdue = execution.slot.overdue()
+        owner = execution.owner
         self._subprocesses |= {it.pid for it in table if it.pid in execution.forks and it.parent == os.getpid()}
         left = _subprocesses.trees(table, lambda it: it.owner == owner or it.pid in self._subprocesses)
         self._subprocesses = left = left | _unattributed(execution, table) if is_alone else left

@@ -53,7 +53,8 @@ def _from_proc(since: float) -> Iterator[Process]:
     for pid in filter(str.isdecimal, os.listdir("/proc")):
         with suppress(OSError, IndexError):
             fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-            started, owner = boot + (int(fields[19]) + 1) * tick, ""
+            started = boot + (int(fields[19]) + 1) * tick
+            owner = ""
             if fields[0] not in (b"Z", b"X") and started >= since:
                 with suppress(OSError):
                     owner = _owner(Path(f"/proc/{pid}/environ").read_bytes())
@@ -64,7 +65,8 @@ def _from_ps(since: float) -> Iterator[Process]:
     columns = [word for name in ("pid", "ppid", "stat", "etime", "command") for word in ("-o", f"{name}=")]
     options = "-AEww" if sys.platform == "darwin" else "axeww"
     with subprocess.Popen(["/bin/ps", options, *columns], stdout=subprocess.PIPE) as ps:
-        output, now = ps.communicate()[0], time.monotonic()
+        output = ps.communicate()[0]
+        now = time.monotonic()
     for pid, parent, state, elapsed, command in re.findall(rb"(?m)^ *(\d+) +(\d+) +(\S+) +([\d:-]+) (.*)", output):
         parts = reversed(re.split(rb"[:-]", elapsed))
         started = now + 1 - sum(int(part) * unit for part, unit in zip(parts, (1, 60, 3600, 86400), strict=False))
@@ -97,7 +99,8 @@ def send(pids: Iterable[int], number: int) -> None:
 
 def kill(since: float, worker: str, is_root: Callable[[Process], bool]) -> None:
     """Kills what `worker` or its jobs own, the roots, and all descendants, and waits until they are gone."""
-    deadline, killed = None, set[int]()
+    deadline = None
+    killed = set[int]()
     while left := trees(processes(since), lambda it: it.pid in killed or it.owner.startswith(worker) or is_root(it)):
         # A parent that is killed last would see its child end, and continue with its next step.
         send(left, signal.SIGSTOP)

@@ -50,9 +50,13 @@ class Supervised:
     """
 
     def __init__(self, plan: Plan, owner: str, supervisor: int, pipe: Connection, guard: socket.socket) -> None:
-        self._plan, self._supervisor, self._pipe, self._guard = plan, supervisor, pipe, guard
+        self._plan = plan
+        self._supervisor = supervisor
+        self._pipe = pipe
+        self._guard = guard
         self._worker = Worker(plan, owner, "supervised")
-        self._status, self._told = Status(), 0.0
+        self._status = Status()
+        self._told = 0.0
         self._may_attach = self._has_failed = False
         self._startup_seconds = self._attached = 0.0
 
@@ -122,7 +126,8 @@ class Supervised:
     def _obey(self, timeout: float = 0) -> None:
         with suppress(EOFError, OSError):
             while self._pipe.poll(timeout):
-                command, timeout = self._pipe.recv(), 0
+                command = self._pipe.recv()
+                timeout = 0
                 if command == "attach":
                     self._may_attach = True
                 else:
@@ -139,7 +144,8 @@ class Supervised:
             self._tell(Status("serving", worker.is_ready, self._status.needs_successor or self._is_near_limit()))
 
     def _is_near_limit(self) -> bool:
-        plan, jobs = self._plan, self._worker.jobs
+        plan = self._plan
+        jobs = self._worker.jobs
         if plan.max_memory and _subprocesses.resident_bytes() > plan.max_memory * _MEMORY_SHARE:
             return True
         rate = jobs / max(time.monotonic() - self._attached, TICK_SECONDS)
@@ -149,6 +155,7 @@ class Supervised:
 
     def _tell(self, status: Status) -> None:
         if status != self._status or time.monotonic() >= self._told + _STATUS_SECONDS:
-            self._status, self._told = status, time.monotonic()
+            self._status = status
+            self._told = time.monotonic()
             with suppress(OSError):
                 self._pipe.send(status)

@@ -43,7 +43,8 @@ def _ended() -> Iterator[tuple[int, int]]:
 
 class _Supervisor:
     def __init__(self, plan: Plan, processes: int) -> None:
-        self._plan, self._processes = plan, processes
+        self._plan = plan
+        self._processes = processes
         self._children: list[Child] = []
         self._settlers: set[int] = set()
         self._requests = StopRequests(plan.grace)
@@ -89,7 +90,8 @@ class _Supervisor:
     def _reap(self) -> list[tuple[Child, int]]:
         """Waits a moment, and returns the children that have ended, each with its exit status."""
         multiprocessing.connection.wait([it.pipe for it in self._children if not it.pipe.closed], TICK_SECONDS)
-        self._polled, statuses = time.monotonic(), dict(_ended())
+        self._polled = time.monotonic()
+        statuses = dict(_ended())
         self._settlers -= statuses.keys()
         for child in self._children:
             had_settler = child.settler is not None
@@ -145,13 +147,16 @@ class _Supervisor:
         return True
 
     def _stop(self) -> bool:
-        deadline, forced, clean = time.monotonic() + self._plan.grace, False, True
+        deadline = time.monotonic() + self._plan.grace
+        forced = False
+        clean = True
         for child in self._children:
             child.tell("stop")
         while self._children or self._settlers:
             self._requests.log()
             if len(self._requests.signals) > 1 and not forced:
-                deadline, forced = min(deadline, time.monotonic()), True
+                deadline = min(deadline, time.monotonic())
+                forced = True
                 for child in self._children:
                     child.tell("force")
             if time.monotonic() >= deadline + _KILL_SECONDS:

@@ -109,7 +109,8 @@ class Task(Generic[P, R]):
         self._native_options = native
 
     def _unique_options(self, payload: bytes) -> dict[str, Any]:
-        key, names = self._native_options.get("unique_key"), self._unique_on
+        key = self._native_options.get("unique_key")
+        names = self._unique_on
         if key is None:
             defaults = self._codec.defaults if self._defaults is None else self._defaults
             arguments = {name: it for name, it in json.loads(payload).items() if names is None or name in names}
@@ -188,7 +189,8 @@ class Implemented(Task[P, R]):
         functools.update_wrapper(cast(Any, self), function, updated=())
         super().__init__(tasks, name, queue, function)
         self.function = function
-        self.settings, self.timeout = settings, settings.timeout
+        self.settings = settings
+        self.timeout = settings.timeout
 
     def options(self, **options: Unpack[TaskOptions]) -> Self:
         """See `Task.options`. A task with `own_queue_only` cannot be given another queue."""
@@ -259,7 +261,8 @@ class Call(Runnable[R]):
         return _QueueOfTasks(self.queue, self.task._tasks), Message._wrap(self._encode())
 
     def _encode(self, headers: Mapping[str, str] | None = None) -> _native.Message:
-        options, hooks = self._options, self.task._tasks._before_enqueue
+        options = self._options
+        hooks = self.task._tasks._before_enqueue
         if hooks or _spans.sentry:
             headers = dict(headers or {})
             if _spans.sentry:

@@ -230,7 +230,8 @@ class Worker(WorkerState):
         table = _subprocesses.processes(self.created)
         self._next_listing = time.monotonic() + (time.thread_time() - started) / _LISTING_SHARE
         is_alone = self.mode != "background" and self._running.copy() <= set(interrupted)
-        is_supervised, blocker = self.mode == "supervised", self._blocker()
+        is_supervised = self.mode == "supervised"
+        blocker = self._blocker()
         for execution in interrupted:
             stop = execution.stop = execution.stop or Stop()
             was_hung = stop.is_hung
@@ -249,7 +250,8 @@ class Worker(WorkerState):
 
     def _report_hung(self, execution: Execution) -> None:
         thread = None if execution.has_ended else execution.thread or self.loop.thread.ident
-        frame, stack = sys._current_frames().get(thread or 0), None
+        frame = sys._current_frames().get(thread or 0)
+        stack = None
         if execution.greenlet and thread and thread == execution.thread:
             frame = execution.greenlet.gr_frame
         while frame:
@@ -277,7 +279,8 @@ class Worker(WorkerState):
     def close(self) -> None:
         """Waits until the acks are durable, but not for long after the grace. Raises what has stopped the worker."""
         unconfirmed = "the cluster has not confirmed the worker's last acks, so their jobs may run again"
-        started, closed = time.monotonic(), self.native.closing()
+        started = time.monotonic()
+        closed = self.native.closing()
         while time.monotonic() < max(self._deadline, started + CLOSE_SECONDS):
             self.native.heartbeat()
             try:
@@ -295,7 +298,8 @@ class Worker(WorkerState):
 
     def await_reports(self) -> None:
         """Lets the hooks learn of the hung jobs, before an exit handler closes the error tracker that they use."""
-        reports, self._reports = self._reports, []
+        reports = self._reports
+        self._reports = []
         deadline = time.monotonic() + _REPORT_SECONDS
         for report in reports:
             while report.is_alive() and time.monotonic() < deadline:
@@ -311,14 +315,18 @@ class Worker(WorkerState):
         self.loop.close(0 if self._running else CLEANUP_SECONDS)
 
     def _serve(self) -> None:
-        native, plan, on_threads, thread = self.native, self.plan, self._on_threads, threading.get_ident()
+        native = self.native
+        plan = self.plan
+        on_threads = self._on_threads
+        thread = threading.get_ident()
         greenlet = _greenlets.current()
         try:
             while started := wait(native.next()):
                 execution = Execution(self, started[0], started[1], thread, greenlet)
                 self._running.add(execution)
                 on_threads.add(execution)
-                context, coroutine = execution.context, None
+                context = execution.context
+                coroutine = None
                 try:
                     if len(on_threads) >= self._threads < plan.concurrency:
                         self.start()

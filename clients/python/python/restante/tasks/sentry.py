@@ -29,7 +29,8 @@ from ._outcome import FAILURES, Outcome
 __all__ = ["RestanteIntegration"]
 
 _IS_VERSION_2 = sentry_sdk.VERSION.startswith("2.")
-_OPERATION, _ORIGIN = "queue.process", "auto.queue.restante"
+_OPERATION = "queue.process"
+_ORIGIN = "auto.queue.restante"
 
 
 class RestanteIntegration(Integration):
@@ -96,7 +97,9 @@ class Reporter:
         """Sets up the job's own `contextvars.Context`. Returns a function that ends the attempt."""
         if not _is_enabled():
             return None
-        name, scope, span = task or "unknown task", self._application_scope.fork(), None
+        name = task or "unknown task"
+        scope = self._application_scope.fork()
+        span = None
         with capture_internal_exceptions():
             sentry_sdk.Scope.set_isolation_scope(scope)
             scope.clear_breadcrumbs()

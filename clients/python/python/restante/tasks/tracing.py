@@ -58,7 +58,8 @@ def _record(span: trace.Span, error: BaseException | str) -> None:
         span.set_attribute("error.type", error)
         span.set_status(trace.StatusCode.ERROR)
     else:
-        module, name = type(error).__module__, type(error).__qualname__
+        module = type(error).__module__
+        name = type(error).__qualname__
         span.set_attribute("error.type", name if module == "builtins" else f"{module}.{name}")
         span.set_status(trace.StatusCode.ERROR, str(error))
         span.record_exception(error)

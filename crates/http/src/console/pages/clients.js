@@ -148,11 +148,9 @@ function deregister({ name, registration }, stats) {
 export function Client({ name, tab, cluster }) {
   const inbox = useResource(path`clients/${name}/inbox/stats`);
   const client = useRow("clients", name);
-  const [maySend, mayConsume, mayManage] = [
-    useMay("send", "client", name),
-    useMay("consume", "client", name),
-    useMay("manage", "client", name),
-  ];
+  const maySend = useMay("send", "client", name);
+  const mayConsume = useMay("consume", "client", name);
+  const mayManage = useMay("manage", "client", name);
 
   function content({ stats, retry }) {
     const count = depthOf(stats);

@@ -50,7 +50,8 @@ async function readQueues(get) {
 }
 
 function QueueFailures({ name }) {
-  const [mayConsume, mayManage] = [useMay("consume", "queue", name), useMay("manage", "queue", name)];
+  const mayConsume = useMay("consume", "queue", name);
+  const mayManage = useMay("manage", "queue", name);
   return mayConsume && html`<${Failures} queue=${name} title="Failures in ${name}" mayManage=${mayManage} areExpected />`;
 }
 

@@ -272,11 +272,9 @@ export function Queue({ name, tab }) {
   const row = useRow("queues", name);
   // This fails until all servers are upgraded, and the page then shows nothing of AMQP.
   const { data: declaration } = useResource(resource.data?.id ? `${url}/declaration` : null);
-  const [maySend, mayConsume, mayManage] = [
-    useMay("send", "queue", name),
-    useMay("consume", "queue", name),
-    useMay("manage", "queue", name),
-  ];
+  const maySend = useMay("send", "queue", name);
+  const mayConsume = useMay("consume", "queue", name);
+  const mayManage = useMay("manage", "queue", name);
 
   function content(queue) {
     const { stats, settings, waiting = 0 } = queue;

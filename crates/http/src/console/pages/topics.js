@@ -316,11 +316,9 @@ export function Topic({ name, tab }) {
   const url = path`topics/${name}`;
   const resource = useResource(url);
   const row = useRow("topics", name);
-  const [mayPublish, mayRead, mayManage] = [
-    useMay("publish", "topic", name),
-    useMay("subscribe", "topic", name),
-    useMay("manage", "topic", name),
-  ];
+  const mayPublish = useMay("publish", "topic", name);
+  const mayRead = useMay("subscribe", "topic", name);
+  const mayManage = useMay("manage", "topic", name);
 
   function content(topic) {
     const { log } = topic;
