@@ -186,7 +186,7 @@ fn start(arguments: &Arguments, values: Values) -> Result<(), Failure> {
     if is_server {
         return restante_runtime::run_server(runtime, run(arguments, reloader)).map_err(cannot_start)?;
     }
-    let result = restante_runtime::block_on(&runtime, async {
+    let result = runtime.block_on(async {
         match run(arguments, reloader).await {
             Err(failure) if failure.is_not_found => Err(arguments.connection.with_namespace(failure).await),
             result => result,

@@ -32,7 +32,7 @@ pub use partial_file::{FileError, PartialFile};
 pub use probe::Probe;
 pub use real::lock_file::LockFile;
 pub use real::{RealDisk, RealNetwork};
-pub use task::{AnyOutput, BlockingWork, JoinHandle, block_on, blocking, blocking_briefly, run_server, spawn};
+pub use task::{AnyOutput, BlockingWork, JoinHandle, blocking, blocking_briefly, run_server, spawn};
 pub use tls::{TlsInfo, VerifiedCertificate};
 pub use watch::{WatchClosed, WatchReceiver, WatchRef, WatchSender, watch};
 

@@ -7,7 +7,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures::FutureExt as _;
-use futures::future::LocalBoxFuture;
 use tokio::task::JoinError;
 
 use crate::CURRENT;
@@ -54,10 +53,7 @@ pub async fn blocking_briefly<T: Send + 'static>(work: impl FnOnce() -> T + Send
 ///
 /// # Errors
 /// The OS error if a thread or a timer cannot be created.
-pub fn run_server<T: Send + 'static>(
-    executor: tokio::runtime::Runtime,
-    future: impl Future<Output = T>,
-) -> std::io::Result<T> {
+pub fn run_server<T>(executor: tokio::runtime::Runtime, future: impl Future<Output = T>) -> std::io::Result<T> {
     #[cfg(target_os = "linux")]
     if executor.handle().runtime_flavor() == tokio::runtime::RuntimeFlavor::CurrentThread {
         let handle = executor.handle().clone();
@@ -66,20 +62,9 @@ pub fn run_server<T: Send + 'static>(
         event_loop.stop();
         return Ok(output);
     }
-    let output = block_on(&executor, future);
+    let output = executor.block_on(future);
     executor.shutdown_background();
     Ok(output)
-}
-
-/// Runs `future` to completion on `executor`, like [`tokio::runtime::Runtime::block_on`].
-///
-/// A single-threaded executor runs all of its tasks inside that generic method. Erasing the future's type compiles the
-/// scheduler in this crate, which is optimized even if the caller is not.
-pub fn block_on<T: Send + 'static>(executor: &tokio::runtime::Runtime, future: impl Future<Output = T>) -> T {
-    fn erased(executor: &tokio::runtime::Runtime, future: LocalBoxFuture<'_, AnyOutput>) -> AnyOutput {
-        executor.block_on(future)
-    }
-    downcast(erased(executor, Box::pin(future.map(|output| Box::new(output) as AnyOutput))))
 }
 
 fn downcast<T: 'static>(output: AnyOutput) -> T {

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use futures::future::{LocalBoxFuture, join_all, try_join_all};
+use futures::future::{join_all, try_join_all};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use restante_client::ClientSettings;
 use restante_proto::Name;
@@ -57,21 +57,18 @@ impl Restante {
     ///
     /// # Errors
     /// An error of `cluster` or of the client library.
-    pub fn run<'a>(
-        &'a self,
-        cluster: &'a mut dyn Cluster,
+    pub async fn run(
+        &self,
+        cluster: &mut dyn Cluster,
         admin: ClientSettings,
         progress: Arc<Progress>,
-    ) -> LocalBoxFuture<'a, Result<Value>> {
-        // Boxed, so that the workloads are compiled in this crate and not in the unoptimized CLI.
-        Box::pin(async move {
-            let mut bench = Bench::new(self.workload, &self.plan, self, cluster, progress);
-            match self.workload {
-                Workload::Names => bench.names(self, admin).await,
-                Workload::BlockedKey => bench.blocked_key(self).await,
-                _ => bench.run().await,
-            }
-        })
+    ) -> Result<Value> {
+        let mut bench = Bench::new(self.workload, &self.plan, self, cluster, progress);
+        match self.workload {
+            Workload::Names => bench.names(self, admin).await,
+            Workload::BlockedKey => bench.blocked_key(self).await,
+            _ => bench.run().await,
+        }
     }
 }
 
