@@ -5,7 +5,7 @@ need_program cc gcc libc6-dev
 need_program script bsdutils
 
 # This profile reuses the build of `tests/slow`. Some tests are ignored for other reasons, and are skipped: the exhaustive
-# ones and the long tests of schedules are slow, those in the determinism suites only run as child processes, and
+# ones are slow, those in the determinism suites only run as child processes, and
 # `tests/upgrade/run` needs an old build.
 cargo test --profile checked --test processes --test simulations --no-fail-fast -- \
-    --ignored --skip exhaustive_ --skip determinism --skip rolling_upgrade --skip schedules::
+    --ignored --skip exhaustive_ --skip determinism --skip rolling_upgrade

@@ -1,14 +1,12 @@
 //! Schedules and rate limits over real processes whose leaders are killed.
-//!
-//! The ignored tests are the long versions:
-//! `cargo test --profile checked --test processes schedules -- --ignored --nocapture`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
-use restante_client::{Client, Message, QueueOptions, RateLimit, Schedule, Timing, Verdict, WorkerOptions};
+use restante_client::{Client, JobContext, Message, QueueOptions, RateLimit, Schedule, Timing, Verdict, WorkerOptions};
 use restante_proto::Timestamp;
 use restante_proto::job::schedule::SCHEDULE_TIME;
 use restante_proto::messaging::sharing::{Address, Recipients};
@@ -63,24 +61,25 @@ async fn each_occurrence_is_sent_once_although_leaders_are_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes five minutes"]
 async fn each_of_300_occurrences_is_sent_once() {
     check_occurrences(300, 7).await;
 }
 
 const LIMIT: RateLimit = RateLimit { count: 50, per_ms: 1000, burst: 10 };
 
-/// Has eight workers run `jobs` jobs. Returns when each started, counted from before the first was sent.
-async fn limited_starts(jobs: usize, kill_every: usize) -> Vec<Duration> {
-    let (mut cluster, client) = cluster_with_queue(QueueOptions::new().rate_limit(LIMIT)).await;
+/// Has eight workers run `jobs` jobs, and checks by this process's clock that they never get ahead of [`LIMIT`]. Returns when
+/// the cluster granted each lease, in order.
+async fn run_limited_jobs(jobs: usize, kill_every: usize) -> Vec<Timestamp> {
+    let options = QueueOptions::new().rate_limit(LIMIT).result_ttl(Duration::from_secs(3600));
+    let (mut cluster, client) = cluster_with_queue(options).await;
     let starts = Arc::new(Mutex::new(Vec::new()));
     let begin = Instant::now();
     for index in 0..8 {
         let client = self::client(&cluster.addresses(), Some(name(&cluster.name(index % 3)))).await;
         let worker = client.worker(["jobs"], WorkerOptions::new(4)).await.unwrap();
         let starts = starts.clone();
-        let record = move |_| {
-            starts.lock().push(begin.elapsed());
+        let record = move |job: JobContext| {
+            starts.lock().push((job.id(), begin.elapsed()));
             async { Ok::<_, String>(Verdict::Ack) }
         };
         tokio::spawn(async move { (worker.run(record).await, client) });
@@ -93,7 +92,21 @@ async fn limited_starts(jobs: usize, kill_every: usize) -> Vec<Duration> {
         replace_victim(&mut cluster, &mut victim);
         wait_for("jobs to start", || (starts.lock().len() >= started).then_some(()));
     }
-    starts.lock().clone()
+    let starts = starts.lock().clone();
+    // A slow machine can only delay a start, so this bound holds on any.
+    for (earlier, (_, start)) in starts.iter().enumerate() {
+        assert!(earlier <= allowed(*start), "{earlier} jobs had started after {start:?}");
+    }
+    let mut leases = Vec::new();
+    for id in BTreeSet::from_iter(starts.iter().map(|(id, _)| *id)) {
+        let job = client.queue("jobs").job(id);
+        within("a job to end", job.result()).await.unwrap();
+        let history = job.details().await.unwrap().history;
+        assert!(!history.is_empty(), "job {id} has no recorded attempt");
+        leases.extend(history.iter().map(|attempt| attempt.started_at));
+    }
+    leases.sort();
+    leases
 }
 
 /// Number of leases that [`LIMIT`] allows in a period.
@@ -103,21 +116,17 @@ fn allowed(period: Duration) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn workers_stay_within_the_rate_limit_although_leaders_are_killed() {
-    // A slow machine can only delay a start, so this bound holds on any.
-    for (earlier, start) in limited_starts(200, 100).await.into_iter().enumerate() {
-        assert!(earlier <= allowed(start), "{earlier} jobs had started after {start:?}");
-    }
+    run_limited_jobs(200, 100).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "measures when jobs start, so it needs an idle machine"]
 async fn no_second_has_more_starts_than_the_rate_limit_and_its_burst() {
-    let starts = limited_starts(3000, 250).await;
-    let second = Duration::from_secs(1);
-    let in_second = |(index, start): (usize, &Duration)| starts[index..].partition_point(|it| *it < *start + second);
-    let most = starts.iter().enumerate().map(in_second).max().unwrap();
-    println!("{} starts in {:?}, and at most {most} in one second", starts.len(), starts.last().unwrap());
-    assert!(most <= allowed(second));
+    // The limit is on leases. A worker that was held up starts several jobs at once, so its own clock would show a false burst.
+    let leases = run_limited_jobs(3000, 250).await;
+    for (index, first) in leases.iter().enumerate() {
+        let count = leases[index..].partition_point(|lease| lease.0 < first.0 + 1000);
+        assert!(count <= allowed(Duration::from_secs(1)), "{count} leases were granted in the second from {first:?}");
+    }
 }
 
 async fn check_idle(schedules: usize) {
@@ -152,7 +161,6 @@ async fn idle_schedules_write_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "creates 100,000 schedules"]
 async fn a_hundred_thousand_idle_schedules_write_nothing() {
     check_idle(100_000).await;
 }
