@@ -1,6 +1,6 @@
 """Runs every check that a change must pass, and writes each step's output to target/ci-logs.
 
-Dependencies and installed programs are cached in ${XDG_CACHE_HOME:-~/.cache}/restante-ci, which is safe to delete between runs.
+Dependencies and installed programs are cached in ${XDG_CACHE_HOME:-~/.cache}/restante-ci.
 If CARGO_TARGET_DIR is set, that directory is used instead, and keeps the builds of the repository's own crates too.
 """
 
@@ -58,7 +58,7 @@ def main() -> int:
             return f"the run took over {TIMEOUT_MINUTES} minutes"
         return None
 
-    # Left over in the caller's shell, these variables would make the tests check another build, or less of this one.
+    # From the caller's shell, these would make the tests check another build, or less of this one.
     for variable in ("RESTANTE", "PYTHON_WHEEL", "RUST_WORKER", "SCENARIOS"):
         os.environ.pop(variable, None)
     LOGS.mkdir(parents=True, exist_ok=True)

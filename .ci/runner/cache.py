@@ -1,7 +1,7 @@
 """Keeps compiled dependencies and installed programs between runs, in a target directory outside the clone.
 
-The repository's own crates are never reused. Cargo judges them by modification time, and so could take the build of another
-clone for a current one.
+The repository's own crates are never reused. Cargo judges them by modification time, and so could take the build of
+another clone for a current one.
 """
 
 import contextlib

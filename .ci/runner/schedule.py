@@ -51,12 +51,16 @@ class RunningStep:
         self.log = logs / f"{step.name}.log"
         self.started = time.monotonic()
         command = ["nice", "-n", str(step.pool.niceness), "bash", "-euo", "pipefail", "-c", step.script]
-        # A process group can be stopped as a whole. A new session could too, but Linux compares niceness only within a session.
+        # A process group can be stopped as a whole. It is not a new session, because Linux compares niceness only
+        # within one.
         with self.log.open("w") as log:
             self.process = subprocess.Popen(command, stdout=log, stderr=log, process_group=0)
 
     def poll(self, failure: str | None = None) -> Result | None:
-        """Returns the result if the step has ended, and then kills what it has left running. `failure` overrides its status."""
+        """Returns the result if the step has ended, and then kills what it has left running.
+
+        If `failure` is given, the step has failed whatever its exit status is.
+        """
         pid, status, usage = os.wait4(self.process.pid, os.WNOHANG)
         if pid == 0:
             return None

@@ -1,7 +1,7 @@
 """The steps of `.ci/run`.
 
-A run is as short as it can be if no core is ever idle. Tests with real servers mostly wait, so several run at once. Work that
-does not depend on real time uses the cores meanwhile, at a priority that does not slow those servers down.
+A run is as short as it can be if no core is ever idle. Tests with real servers mostly wait, so several run at once.
+Work that does not depend on real time uses the cores meanwhile, at a priority that does not slow those servers down.
 """
 
 import subprocess
@@ -25,7 +25,7 @@ SHARED_BUILD = """
 built=$(cargo build --bin restante 2>&1) || { echo "$built"; exit 1; }
 echo "$built"
 if [[ $built == *Compiling* ]]; then
-    echo "cargo run does not share the build of cargo test, because a dev-dependency enables a feature of one of these crates."
+    echo "cargo run does not share the build of cargo test: a dev-dependency enables a feature of one of these crates."
     echo "Enable that feature in sim/Cargo.toml too."
     exit 1
 fi
@@ -33,7 +33,6 @@ fi
 
 # These start before the other topics, so that none of them is left running alone at the end.
 LONGEST_TOPICS = ["python", "typescript", "workers", "celery"]
-TOPICS_WITH_CLIENT_PACKAGES = ["python", "workers"]
 
 
 def all_steps() -> list[Step]:
@@ -47,19 +46,13 @@ def all_steps() -> list[Step]:
         Step("client-dependencies", FIRST, CLIENT_DEPENDENCIES),
         # Advisories need the RustSec database from the network, so `.ci/nightly` checks them.
         Step("licenses", FIRST, ".ci/deny licenses bans sources"),
-        Step("client-packages", FIRST, "tests/interop/run --build-clients"),
         Step("dev-build", FIRST, "cargo test --no-run"),
         Step("shared-build", FIRST, SHARED_BUILD, needs=("dev-build",)),
         Step("cargo-test", FIRST, "cargo test", needs=("dev-build",)),
         Step("processes", SERVERS, "tests/slow --processes", needs=("checked-build",)),
-        *map(topic_step, topics),
+        *(Step(f"interop-{it}", SERVERS, f"tests/interop/run {it}", needs=("checked-build",)) for it in topics),
         Step("deterministic", BACKGROUND, "tests/slow --deterministic", needs=("checked-build",)),
         # With a target directory of its own, the lint holds no lock that a test waits for.
         Step("lint", BACKGROUND, 'CARGO_TARGET_DIR="$CARGO_TARGET_DIR/lint" .ci/lint'),
         Step("slow-unit-tests", BACKGROUND, "tests/slow --unit", needs=("dev-build",)),
     ]
-
-
-def topic_step(topic: str) -> Step:
-    needs = ("checked-build", "client-packages") if topic in TOPICS_WITH_CLIENT_PACKAGES else ("checked-build",)
-    return Step(f"interop-{topic}", SERVERS, f"tests/interop/run {topic}", needs)

@@ -19,9 +19,18 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
-      - uses: Swatinem/rust-cache@v2
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/restante-ci
+          key: ci-${{ hashFiles('**/Cargo.lock', 'Cargo.toml', '**/requirements*.txt', 'tests/interop/*.sh', '.github/workflows/ci.yml') }}
+          restore-keys: ci-
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: ci-logs
+          path: target/ci-logs
 
   platforms:
     strategy:

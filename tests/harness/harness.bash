@@ -22,7 +22,9 @@ command -v "$RESTANTE" >/dev/null || fail "$RESTANTE is not a program; set RESTA
 RESTANTE=$(realpath "$(command -v "$RESTANTE")")
 [ -z "${PYTHON_WHEEL:-}" ] || PYTHON_WHEEL=$(realpath "$PYTHON_WHEEL")
 work=$(mktemp -d)
-mkdir "$work/bin" "$work/ports"
+# A script reserves a port with a link in this folder, which is named after the port and leads to the script's `work`.
+reserved_ports=${TMPDIR:-/tmp}/restante-ports-$UID
+mkdir -p "$work/bin" "$reserved_ports"
 ln -s "$RESTANTE" "$work/bin/restante"
 export RESTANTE PATH="$work/bin:$PATH" PYTHONPATH=$harness PYTHONDONTWRITEBYTECODE=1
 
@@ -32,10 +34,13 @@ stop_at_exit=()
 declare -gA pids=() logs=()
 
 clean_up() {
-    local status=$? process
+    local status=$? process link
     [ $status = 0 ] || [ ${#logs[@]} = 0 ] || tail --verbose --lines 20 "${logs[@]}" >&2 || true
     for process in "${stop_at_exit[@]}" "${pids[@]}"; do
         kill "$process" 2>/dev/null && wait "$process" 2>/dev/null || true
+    done
+    for link in "$reserved_ports"/*; do
+        [ "$(readlink "$link")" != "$work" ] || rm "$link"
     done
     rm -rf "$work"
 }
@@ -54,13 +59,13 @@ is_listening() {
     (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null
 }
 
-# free_ports COUNT: prints that many unused ports, separated by commas. A script never gets a port twice. The ports are above
-# those of the Python and Rust tests, and below the ephemeral range, so that no outgoing connection takes one.
+# free_ports COUNT: reserves that many unused ports until exit, and prints them, separated by commas. The ports are above those of
+# the other harnesses and of `restante` itself, and below the ephemeral range, so that no outgoing connection takes one.
 free_ports() {
     local port found=()
     while [ ${#found[@]} -lt "$1" ]; do
-        port=$((22000 + RANDOM % 10000))
-        if ! is_listening $port && mkdir "$work/ports/$port" 2>/dev/null; then
+        port=$((30000 + RANDOM % 2700))
+        if ! is_listening $port && ln -sn "$work" "$reserved_ports/$port" 2>/dev/null; then
             found+=("$port")
         fi
     done

@@ -7,27 +7,45 @@
 source "$(dirname "${BASH_SOURCE[0]}")/../harness/harness.bash"
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 cache=$(realpath -m "${CARGO_TARGET_DIR:-target}/interop/$(basename "$0" .sh)")
+locks=$(dirname "$cache")
 mkdir -p "$cache"
+
+# lock NAME: waits until no other topic holds this lock, and holds it until the calling subshell ends.
+lock() {
+    exec 9>"$locks/$1.lock"
+    flock 9
+}
 
 install_debian_packages() {
     command -v apt-get >/dev/null || fail "install these packages, then run it again: $*"
     local as_root=()
     [ "$(id -u)" = 0 ] || as_root=(sudo)
-    "${as_root[@]}" apt-get update -qq
-    "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive \
-        apt-get -o DPkg::Lock::Timeout=300 install -y -qq --no-install-recommends "$@"
+    (
+        # `apt-get update` fails instead of waiting for another one.
+        lock apt
+        "${as_root[@]}" apt-get update -qq
+        # A service that a package starts must not inherit the lock.
+        "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive \
+            apt-get -o DPkg::Lock::Timeout=300 install -y -qq --no-install-recommends "$@" 9>&-
+    )
+}
+
+# is_installed PROGRAM...: whether one of the programs is on PATH. A program appears there before its installation is complete, so
+# this waits for other topics' installations.
+is_installed() {
+    (lock apt && command -v "$@" >/dev/null)
 }
 
 # need_program PROGRAM [PACKAGE...]: installs the Debian packages, by default PROGRAM, unless PROGRAM is on PATH.
 need_program() {
-    command -v "$1" >/dev/null && return
+    is_installed "$1" && return
     [ $# = 1 ] || shift
     install_debian_packages "$@"
 }
 
 # need_chromium: installs Chromium if there is none, and exports its path as CHROMIUM.
 need_chromium() {
-    command -v chromium chromium-browser google-chrome google-chrome-stable >/dev/null || install_debian_packages chromium
+    is_installed chromium chromium-browser google-chrome google-chrome-stable || install_debian_packages chromium
     CHROMIUM=$(command -v chromium chromium-browser google-chrome google-chrome-stable | sed -n 1p)
     export CHROMIUM
 }
@@ -47,7 +65,7 @@ need_conda() {
     if [ ! -e "$prefix/complete" ]; then
         command -v micromamba >/dev/null || fail "install micromamba, then run it again; it installs: $*"
         rm -rf "$prefix"
-        micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$@"
+        (lock conda && micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$@")
         touch "$prefix/complete"
     fi
     # Before the system's programs, but after the virtual environment and the program under test.
@@ -71,6 +89,7 @@ build_python_client() {
         return
     fi
     (
+        lock python-wheel
         # PyO3 is compiled again if the interpreter changes, so the build has its own environment. The crate has its own
         # workspace and an unoptimized profile, so it shares no build with the servers.
         cache=$(dirname "$cache")/python-wheel
@@ -83,8 +102,9 @@ build_python_client() {
 }
 
 # pack_typescript_client: builds the npm tarball into `$work/packages`. All topics share one build.
-pack_typescript_client() {
+pack_typescript_client() (
     need_program npm nodejs npm
+    lock npm-tarball
     local build
     tar --exclude node_modules --exclude dist --exclude build --exclude 'typescript/LICENSE-*' --mtime @0 --sort name \
         -cf "$work/typescript.tar" clients/typescript LICENSE-*
@@ -102,7 +122,7 @@ pack_typescript_client() {
     fi
     mkdir -p "$work/packages"
     cp "$build"/*.tgz "$work/packages"
-}
+)
 
 # isolated COMMAND...: runs a program in a network namespace that has only a loopback. With a PID namespace, the kernel also
 # stops everything that it has started when it ends.
@@ -119,7 +139,8 @@ unpack_debian_packages() {
     local folder package
     folder=$(mktemp -d -p "$work")
     # The second attempt has fresh package lists.
-    (cd "$folder" && apt-get download -qq "$@" 2>/dev/null) || { install_debian_packages && (cd "$folder" && apt-get download -qq "$@"); }
+    (lock apt && cd "$folder" && apt-get download -qq "$@" 2>/dev/null) ||
+        { install_debian_packages && (lock apt && cd "$folder" && apt-get download -qq "$@"); }
     for package in "$folder"/*.deb; do
         dpkg --extract "$package" "$cache/root"
     done
