@@ -1,15 +1,12 @@
 #!/usr/bin/env python3
 """Measures the CPU time of the README's two commands, and checks it against their budgets.
 
-    benches/first_build.py [--rounds N] [--baseline-seconds CPU_SECONDS]
+    benches/first_build.py [--rounds N]
 
-Each command runs in a fresh clone of HEAD, after its dependencies are downloaded. Its CPU time is divided by that of
-`cargo build --release` in release 0.2.0, commit 653179b7:
+The commands run in the README's order in a fresh clone, after its dependencies are downloaded. They share one build, so
+the figure for `cargo test` includes that of the demo. HEAD may take 1.15 times the CPU time of release 0.3.0.
 
-    cargo run -- demo     at most 0.72
-    cargo test            at most 1.44
-
-A round takes about 20 minutes on two cores, and needs an idle machine with ports 8080 to 8082 free.
+A round takes about 30 minutes on two cores, and needs an idle machine with ports 8080 to 8082 free.
 
 Needs only Python 3, Git and Rust. Prints one JSON object per measurement, and exits with 1 if a command fails or a median
 exceeds its budget.
@@ -18,17 +15,17 @@ exceeds its budget.
 import argparse
 import os
 import resource
-import statistics
 import subprocess
 import sys
 import tempfile
 import time
 
-from common import REPOSITORY, report
+from common import REPOSITORY, alternating, ratios, report, spread
 
-BASELINE = "653179b7"
-# They were 0.6 and 1.2 for the features of 0.2. Release 0.3 allows 20 % more for what it has added.
-BUDGETS = {"cargo run -- demo": 0.72, "cargo test": 1.44}
+BASELINE = "5ce99e8e"
+COMMANDS = ["cargo run -- demo", "cargo test"]
+# This is the allowance for all of release 0.4. Do not raise it.
+BUDGET = 1.15
 
 # These variables would share a build between the clones, or change its profile.
 BUILD_VARIABLES = ("CARGO_TARGET_DIR", "CARGO_BUILD_", "CARGO_INCREMENTAL", "CARGO_PROFILE_", "RUSTC_WRAPPER", "RUSTFLAGS")
@@ -47,39 +44,37 @@ def run(command, directory):
     return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime, time.monotonic() - start
 
 
-def measure(command, commit):
-    """Runs a command in a fresh clone of `commit`, and returns its CPU seconds."""
+def measure(commit):
+    """Runs the commands in a fresh clone of `commit`, and yields each with the CPU seconds up to its end."""
     with tempfile.TemporaryDirectory(prefix="restante-clone-") as clone:
         run(["git", "clone", str(REPOSITORY), "."], clone)
         run(["git", "checkout", "--detach", commit], clone)
         run(["cargo", "fetch", "--locked"], clone)
-        cpu_seconds, seconds = run(command.split(), clone)
-    report(command, commit=commit, cpu_seconds=cpu_seconds, seconds=seconds)
-    return cpu_seconds
-
-
-def one_round(baseline_seconds):
-    """Returns each command's CPU time as a ratio to the baseline's."""
-    baseline_seconds = baseline_seconds or measure("cargo build --release", BASELINE)
-    return {command: measure(command, "HEAD") / baseline_seconds for command in BUDGETS}
+        total = 0
+        for command in COMMANDS:
+            cpu_seconds, seconds = run(command.split(), clone)
+            report(command, commit=commit, cpu_seconds=cpu_seconds, seconds=seconds)
+            total += cpu_seconds
+            yield command, total
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=1, help="rounds of all measurements, in alternation (default: 1)")
-    parser.add_argument("--baseline-seconds", type=float, metavar="CPU_SECONDS",
-                        help="the baseline's CPU time from an earlier run on this machine, instead of building it")
-    arguments = parser.parse_args()
-    if arguments.rounds < 1 or arguments.baseline_seconds is not None and arguments.baseline_seconds <= 0:
-        parser.error("the rounds and the seconds must be positive")
-    rounds = [one_round(arguments.baseline_seconds) for _ in range(arguments.rounds)]
+    rounds = parser.parse_args().rounds
+    if rounds < 1:
+        parser.error("--rounds must be positive")
+    totals = {command: {BASELINE: [], "HEAD": []} for command in COMMANDS}
+    for order in alternating([BASELINE, "HEAD"], rounds):
+        for commit in order:
+            for command, total in measure(commit):
+                totals[command][commit].append(total)
     exceeded = []
-    for name in rounds[0]:
-        ratios = [ratios[name] for ratios in rounds]
-        median = statistics.median(ratios)
-        report(name, ratio=median, lowest=min(ratios), highest=max(ratios))
-        if median > BUDGETS[name]:
-            exceeded.append(f"`{name}` takes {median:.2f} of the baseline's CPU time; its budget is {BUDGETS[name]}")
+    for command, by_commit in totals.items():
+        ratio = spread(ratios(by_commit["HEAD"], by_commit[BASELINE]))
+        report(command, ratio=ratio)
+        if ratio["median"] > BUDGET:
+            exceeded.append(f"`{command}` takes {ratio['median']:.2f} of the baseline's CPU time; its budget is {BUDGET}")
     if exceeded:
         sys.exit("\n".join(exceeded))
 
