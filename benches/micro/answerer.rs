@@ -72,6 +72,7 @@ async fn serve(address: String) -> ExitCode {
             publish_acks: None,
             outbox: Rc::default(),
         };
+        #[expect(clippy::disallowed_methods, reason = "this program is never simulated")]
         tokio::task::spawn_local(async move {
             let mut inbound = BytesMut::with_capacity(64 << 10);
             let mut greeted = false;
@@ -244,14 +245,9 @@ impl AnsweringSession {
                     let (Target::Client(to), own) = (&group.to, sizes.split_off(..group.count as usize)?) else {
                         return None;
                     };
-                    self.send(
-                        state,
-                        *producer,
-                        sequence,
-                        to,
-                        own,
-                        contents.split_off(..own.iter().sum::<u32>() as usize)?,
-                    )?;
+                    let length = own.iter().sum::<u32>() as usize;
+                    let own_contents = (length <= contents.len()).then(|| contents.split_to(length))?;
+                    self.send(state, *producer, sequence, to, own, own_contents)?;
                     sequence.0 += u64::from(group.count);
                 }
             }
