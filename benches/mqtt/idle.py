@@ -7,6 +7,8 @@
 Every client has a persistent session and one subscription, and has received and published one message at QoS 1. All
 connect to the first server, so the others show the part that is replicated state. Memory is the growth of
 the anonymous RSS, which does not include the kernel's sockets. Needs only Python 3. Prints one JSON object per server.
+
+CONNECTIONS must exceed 100, because the first 100 are the baseline.
 """
 
 import sys
