@@ -11,6 +11,7 @@ the anonymous RSS, which does not include the kernel's sockets. Needs only Pytho
 CONNECTIONS must exceed 100, because the first 100 are the baseline.
 """
 
+import argparse
 import sys
 from pathlib import Path
 from string import ascii_lowercase
@@ -22,9 +23,14 @@ from mqtt.devices import GROUP, connect_group, settled_kib
 
 def main():
     files = raise_open_file_limit()
-    count = int(sys.argv[1]) if sys.argv[1:] else min(files - 1000, 25_000)
-    servers = int(sys.argv[2]) if sys.argv[2:] else 3
-    with Cluster(ascii_lowercase[:servers], arguments=[f"--connections={count + GROUP}"]) as cluster:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("connections", nargs="?", type=int, default=min(files - 1000, 25_000))
+    parser.add_argument("servers", nargs="?", type=int, default=3)
+    options = parser.parse_args()
+    count = options.connections
+    if count <= GROUP:
+        parser.error(f"the number of connections must exceed {GROUP}")
+    with Cluster(ascii_lowercase[: options.servers], arguments=[f"--connections={count + GROUP}"]) as cluster:
         clients = connect_group(cluster.addresses["a"], 0)
         before = settled_kib(cluster)
         while len(clients) < count:

@@ -45,6 +45,7 @@ clean_up() {
     rm -rf "$work"
 }
 trap clean_up EXIT
+trap 'echo "$0:$LINENO: \`$BASH_COMMAND\` exited with status $?" >&2' ERR
 
 # wait_until COMMAND...: repeats a command until it succeeds, for at most `$timeout_seconds`, by default 60.
 wait_until() {
