@@ -76,7 +76,7 @@ def per_message(tool, count):
 
 
 def main():
-    parser = argparse.ArgumentParser(usage=__doc__)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--record", action="store_true")
     arguments = parser.parse_args()
     architectures = json.loads(RECORDED.read_text())
