@@ -1,6 +1,5 @@
 """Runs shell commands in parallel, in the order of their dependencies, and measures each."""
 
-import contextlib
 import os
 import signal
 import subprocess
@@ -41,7 +40,7 @@ class Result:
     failure: str | None
     log: Path | None = None
     wall_seconds: float = 0
-    # Includes every descendant that its parent has waited for.
+    # Includes every descendant that its parent has waited for. It is 0 for a step that was stopped.
     cpu_seconds: float = 0
 
 
@@ -56,33 +55,39 @@ class RunningStep:
         with self.log.open("w") as log:
             self.process = subprocess.Popen(command, stdout=log, stderr=log, process_group=0)
 
-    def poll(self, failure: str | None = None) -> Result | None:
-        """Returns the result if the step has ended, and then kills what it has left running.
-
-        If `failure` is given, the step has failed whatever its exit status is.
-        """
-        pid, status, usage = os.wait4(self.process.pid, os.WNOHANG)
+    def poll(self) -> Result | None:
+        """Returns the result if the step has ended, and then ends what it has left running."""
+        pid, status, usage = os.wait4(self.process.pid, os.WNOHANG | os.WUNTRACED)
         if pid == 0:
             return None
+        if os.WIFSTOPPED(status):
+            # The kernel suspends a background process group that prompts on the terminal.
+            return self.stop("needs the terminal; if sudo asks for a password, run `sudo --validate` first")
         self.process.returncode = os.waitstatus_to_exitcode(status)
         self.send_signal(signal.SIGKILL)
-        if failure is None and self.process.returncode != 0:
-            failure = f"exited with status {self.process.returncode}"
+        failure = f"exited with status {self.process.returncode}" if self.process.returncode else None
         wall_seconds = time.monotonic() - self.started
         return Result(self.step.name, failure, self.log, wall_seconds, usage.ru_utime + usage.ru_stime)
 
     def stop(self, failure: str) -> Result:
+        """Ends the step, which has then failed whatever its exit status is."""
         self.send_signal(signal.SIGTERM)
+        self.send_signal(signal.SIGCONT)
         deadline = time.monotonic() + GRACE_SECONDS
-        while (result := self.poll(failure)) is None:
-            if time.monotonic() > deadline:
-                self.send_signal(signal.SIGKILL)
+        # The step's shell may exit at once, while its children still remove their files.
+        while time.monotonic() < deadline and (self.process.poll() is None or self.send_signal(0)):
             time.sleep(POLL_SECONDS)
-        return result
+        self.send_signal(signal.SIGKILL)
+        self.process.wait()
+        return Result(self.step.name, failure, self.log, time.monotonic() - self.started)
 
-    def send_signal(self, number: int) -> None:
-        with contextlib.suppress(ProcessLookupError, PermissionError):
+    def send_signal(self, number: int) -> bool:
+        """Returns whether any process of the step was left to receive the signal."""
+        try:
             os.killpg(self.process.pid, number)
+        except (ProcessLookupError, PermissionError):
+            return False
+        return True
 
 
 def with_needs(steps: list[Step], names: list[str]) -> list[Step]:

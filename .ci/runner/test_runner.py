@@ -54,6 +54,18 @@ class ScheduleTest(RunnerTest):
         )
         self.assertEqual(failures, ["was stopped: timeout"])
 
+    def test_children_of_a_stopped_step_can_clean_up(self):
+        child = "trap 'sleep 0.3; touch cleaned' TERM; sleep 60 & touch ready; wait"
+        self.failures(
+            Step("hung", POOL, f'bash -c "{child}"; true'),
+            reason_to_stop=lambda: "timeout" if Path("ready").exists() else None,
+        )
+        self.assertTrue(Path("cleaned").exists())
+
+    def test_suspended_step_fails(self):
+        (failure,) = self.failures(Step("prompt", POOL, "kill -STOP 0"))
+        self.assertIn("needs the terminal", failure)
+
     def test_selection_includes_indirect_needs(self):
         steps = [Step("a", POOL, ""), Step("b", POOL, "", ("a",)), Step("c", POOL, "", ("b",)), Step("d", POOL, "")]
         self.assertEqual(with_needs(steps, ["c"]), steps[:3])

@@ -50,11 +50,25 @@ need_chromium() {
     export CHROMIUM
 }
 
+# install_into FOLDER COMMAND...: runs an installer. pip and npm take a package that they have half installed for a complete one, so
+# this first removes the folder if the previous installer did not succeed.
+install_into() {
+    [ ! -e "$1.incomplete" ] || rm -rf "$1"
+    mkdir -p "$(dirname "$1")"
+    touch "$1.incomplete"
+    "${@:2}"
+    rm "$1.incomplete"
+}
+
+pip_install() {
+    [ -x "$cache/venv/bin/pip" ] || python3 -m venv "$cache/venv"
+    "$cache/venv/bin/pip" install --quiet --disable-pip-version-check "$@"
+}
+
 # need_python PIP_ARGUMENT...: installs packages into the topic's virtual environment, and puts that on PATH.
 need_python() {
     python3 -c 'import ensurepip, venv' 2>/dev/null || install_debian_packages python3 python3-venv
-    [ -x "$cache/venv/bin/pip" ] || python3 -m venv "$cache/venv"
-    "$cache/venv/bin/pip" install --quiet --disable-pip-version-check "$@"
+    install_into "$cache/venv" pip_install "$@"
     export PATH="$cache/venv/bin:$PATH"
 }
 
@@ -75,7 +89,8 @@ need_conda() {
 # need_node PACKAGE@VERSION...: installs npm packages, so that scripts in `$work` can import them.
 need_node() {
     need_program npm nodejs npm
-    npm install --prefix "$cache" --loglevel error --no-audit --no-fund --ignore-scripts --save-exact "$@" >/dev/null
+    install_into "$cache/node_modules" \
+        npm install --prefix "$cache" --loglevel error --no-audit --no-fund --ignore-scripts --save-exact "$@" >/dev/null
     ln -sfn "$cache/node_modules" "$work/node_modules"
     export PATH="$cache/node_modules/.bin:$PATH"
 }
@@ -106,8 +121,9 @@ pack_typescript_client() (
     need_program npm nodejs npm
     lock npm-tarball
     local build
-    tar --exclude node_modules --exclude dist --exclude build --exclude 'typescript/LICENSE-*' --mtime @0 --sort name \
-        -cf "$work/typescript.tar" clients/typescript LICENSE-*
+    # Only files are named, because tar fails if another topic builds in a folder while it reads that folder.
+    git ls-files -z --cached --others --exclude-standard clients/typescript LICENSE-* |
+        tar --null --files-from - --ignore-failed-read --mtime @0 -cf "$work/typescript.tar"
     build=$(dirname "$cache")/npm-tarball/$(sha256sum <"$work/typescript.tar" | cut -c-16)
     if [ ! -e "$build/complete" ]; then
         rm -rf "$(dirname "$build")"
@@ -134,7 +150,7 @@ isolated() {
 
 # unpack_debian_packages PACKAGE...: unpacks packages into `$cache/root`, because installing them would start services.
 unpack_debian_packages() {
-    [ -e "$cache/root/$1.done" ] && return
+    [ -e "$cache/root/$*.done" ] && return
     command -v apt-get >/dev/null || fail "this test needs apt-get to fetch these packages: $*"
     local folder package
     folder=$(mktemp -d -p "$work")
@@ -144,7 +160,7 @@ unpack_debian_packages() {
     for package in "$folder"/*.deb; do
         dpkg --extract "$package" "$cache/root"
     done
-    touch "$cache/root/$1.done"
+    touch "$cache/root/$*.done"
 }
 
 # need_proxy haproxy|nginx|caddy: installs a proxy for `start_proxy`.

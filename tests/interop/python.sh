@@ -4,7 +4,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/lib.bash"
 need_program ip iproute2
 need_python -r clients/python/requirements-dev.txt
 build_python_client
-pip install --quiet --disable-pip-version-check --force-reinstall --no-index --no-deps "$work"/packages/*.whl
+need_python --force-reinstall --no-index --no-deps "$work"/packages/*.whl
 
 # pytest and mypy find the harness through `pyproject.toml`.
 unset PYTHONPATH

@@ -7,7 +7,7 @@ pack_typescript_client
 
 need_python --constraint clients/python/requirements-dev.txt pytest pytest-xdist "$work"/packages/*.whl
 # pip keeps an installed package of the same version.
-pip install --quiet --disable-pip-version-check --force-reinstall --no-index --no-deps "$work"/packages/*.whl
+need_python --force-reinstall --no-index --no-deps "$work"/packages/*.whl
 
 npm install --prefix "$work" --loglevel error --no-audit --no-fund --prefer-offline "$work"/packages/*.tgz >/dev/null
 cp tests/interop/workers/worker.mjs "$work"
