@@ -242,7 +242,8 @@ impl AnsweringSession {
                 let mut sizes = &sizes[..];
                 let mut contents = content;
                 for group in groups {
-                    let (Target::Client(to), own) = (&group.to, sizes.split_off(..group.count as usize)?) else {
+                    let own = sizes.split_off(..group.count as usize)?;
+                    let Target::Client(to) = &group.to else {
                         return None;
                     };
                     let length = own.iter().sum::<u32>() as usize;

@@ -225,7 +225,8 @@ impl Store {
     /// # Errors
     /// [`ObjectError`] if the request fails.
     pub async fn has_current_key<N: ObjectName>(&self, name: N) -> Result<bool, ObjectError> {
-        let (path, Some(keys)) = (self.name_of(name), &self.keys) else { return Ok(true) };
+        let path = self.name_of(name);
+        let Some(keys) = &self.keys else { return Ok(true) };
         Ok(keys.is_current(&self.request(Request::Get, &path, || self.backend.get(&path)).await?))
     }
 

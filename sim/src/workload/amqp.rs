@@ -326,7 +326,8 @@ impl Connection {
     fn settle_some(&mut self, id: ChannelId) {
         use Disposition::{Ack, Reject, Requeue};
 
-        let (Some(channel), rng) = (self.channels.get_mut(&id), &mut self.task.rng) else { return };
+        let rng = &mut self.task.rng;
+        let Some(channel) = self.channels.get_mut(&id) else { return };
         while let Some(tag) = channel.unacked.iter().copied().choose(rng).filter(|_| rng.random_bool(0.7)) {
             let multiple = rng.random_bool(0.3);
             let how = [Ack, Ack, Requeue, Reject][rng.random_range(0..4)];

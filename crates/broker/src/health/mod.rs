@@ -98,7 +98,8 @@ async fn control(
 
 /// Writes a value to the WAL that it already has.
 fn probe_disk(replica: &Replica) {
-    let (wal, Some(boot)) = (replica.wal.clone(), replica.wal.get(MetaKey::Boot)) else { return };
+    let wal = replica.wal.clone();
+    let Some(boot) = replica.wal.get(MetaKey::Boot) else { return };
     runtime::probe(Probe::SlowDiskProbed);
     // A failed write poisons the WAL, which the node detects.
     runtime::spawn(async move { drop(wal.put(MetaKey::Boot, boot).await) });

@@ -181,7 +181,8 @@ impl Signals {
 
     /// Records that clients of the follower `id` wait for entries, so that it must get them and their commits at once.
     pub fn record_waiters(&self, id: Option<ReplicaId>) {
-        let (Some(id), now) = (id, runtime::now()) else { return };
+        let now = runtime::now();
+        let Some(id) = id else { return };
         let mut waiters = self.waiters.lock();
         waiters.retain(|_, until| now < *until);
         if waiters.insert(id, now + WAITERS_TIMEOUT).is_none() {

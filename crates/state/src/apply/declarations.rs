@@ -167,7 +167,9 @@ pub(super) fn set_overrides(
     emit: EffectSink<'_>,
 ) -> Result<(), RequestError> {
     let queue = logs.catalog.destinations.get(key);
-    let (name, creator, Some(old)) = (queue.name.clone(), queue.account, queue.declared().cloned()) else {
+    let name = queue.name.clone();
+    let creator = queue.account;
+    let Some(old) = queue.declared().cloned() else {
         let reason = "the queue was not declared over AMQP, so it has no arguments; change its settings instead";
         return Err(ErrorCode::InvalidSetting(reason.into()).into());
     };

@@ -49,7 +49,8 @@ impl Logs<'_> {
 
     fn can_tier(&self, key: u32, TieredObject { first, last, .. }: TieredObject) -> bool {
         let destination = self.catalog.destinations.get(key);
-        let (Some(topic), log) = (destination.topic(), &destination.inbox.log) else { return false };
+        let log = &destination.inbox.log;
+        let Some(topic) = destination.topic() else { return false };
         let has_oldest = log.len() > 0 && (first.0..=last.0).contains(&(log.floor() + 1));
         !topic.retention.last_per_key && first.0 > topic.tier.end && last.0 <= log.end() && has_oldest
     }

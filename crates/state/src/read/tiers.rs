@@ -94,7 +94,8 @@ impl Reader<'_> {
                 return Err(crate::index::tiered::missing_row().into());
             }
         }
-        let (Some(object), end) = (object, Offset(topic.inbox.end())) else { return Ok(None) };
+        let end = Offset(topic.inbox.end());
+        let Some(object) = object else { return Ok(None) };
         let next = Bookmark {
             log: topic.id,
             after: if topic.count_after(self.index, last)? > 0 { Offset(last) } else { end },

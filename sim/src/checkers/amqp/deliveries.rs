@@ -106,7 +106,8 @@ impl<'a> Connection<'a> {
     }
 
     fn check_message(&self, at: Moment, response: &Response, grant: &Grant<'_>) -> Checked {
-        let (Response::Deliver { redelivered, message, .. }, socket) = (response, self.socket) else { return Ok(()) };
+        let socket = self.socket;
+        let Response::Deliver { redelivered, message, .. } = response else { return Ok(()) };
         let mut events = self.audit.log.events_of(grant.queue);
         let queue =
             events.clone().find_map(|(_, event)| event.place()?.address.name()).map_or("", |name| name.as_str());
@@ -144,7 +145,8 @@ impl<'a> Connection<'a> {
         let (Command::Settle { consumer: id, .. } | Command::Detach { consumer: id, .. }) = logged.command else {
             return Ok(());
         };
-        let (socket, Some(opener)) = (self.socket, consumers.get(&id)) else { return Ok(()) };
+        let socket = self.socket;
+        let Some(opener) = consumers.get(&id) else { return Ok(()) };
         let may_close = || self.may_close(opener.channel, logged.at);
         if matches!(logged.command, Command::Detach { .. }) {
             let is_cancelled = self.cancellation(opener).is_some_and(|it| it.sent.applied < logged.state);

@@ -73,7 +73,8 @@ pub(in crate::checkers) fn check(audit: &Audit<'_>) -> Checked {
 fn waiters<'a>(audit: &'a Audit<'a>) -> Result<BTreeMap<Job, Waiter<'a>>, Violation> {
     let mut waiters = BTreeMap::<Job, Waiter<'a>>::new();
     for sent in audit.log.commands.iter().flat_map(Sent::all_of).filter(Sent::is_stored) {
-        let (Target::Job(target), namespace) = (sent.to.clone(), sent.logged.actor.namespace) else { continue };
+        let namespace = sent.logged.actor.namespace;
+        let Target::Job(target) = sent.to.clone() else { continue };
         let job = (namespace, JobRef { queue: target.queue.clone(), id: sent.ack.message });
         if let Some(dependent) = &target.awaited_by {
             let expecting = waiters.get_mut(&(namespace, dependent.clone())).filter(|it| !it.has_all_dependencies());

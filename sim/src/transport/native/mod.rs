@@ -315,7 +315,8 @@ impl Native {
 
     /// Sends a forged command on a socket of its own, which has no use for any reply but a rejection.
     async fn forge(&self, payload: &Bytes) -> Outcome {
-        let (Some(socket), mut bytes) = (self.dial().await?, BytesMut::new()) else { return Ok(Reply::Unconfirmed) };
+        let mut bytes = BytesMut::new();
+        let Some(socket) = self.dial().await? else { return Ok(Reply::Unconfirmed) };
         frame::put(&mut bytes, command::KIND, &(), payload);
         // A server handles frames in order, so this ping is answered only if it has admitted the command.
         bytes.unsplit(request_frame(&Request::Ping(u64::MAX)));

@@ -20,7 +20,8 @@ impl Model {
         message: &Arc<Message>,
         change: Option<LastValue>,
     ) {
-        let (namespace, Some(change), Some(topic)) = (owner.namespace, change, &message.topic) else { return };
+        let namespace = owner.namespace;
+        let (Some(change), Some(topic)) = (change, &message.topic) else { return };
         if !self.namespaces.contains_key(&namespace) {
             return;
         }

@@ -204,7 +204,8 @@ impl Model {
     /// The route of a due publish. It is too late to reject that, so a subscriber that would reject it exceeds its own
     /// limits. If such a subscriber lacks the share, the publish has no route yet, unless it is a will.
     fn late_route(&self, Delayed { namespace, destination, stored, owner, .. }: &Delayed) -> Option<Route> {
-        let (None, Some(sender), load) = (destination, owner, Load::of(&stored.message)) else {
+        let load = Load::of(&stored.message);
+        let (None, Some(sender)) = (destination, owner) else {
             return Some(Route::default());
         };
         let mut route = self.fan_out(*namespace, &stored.message, |id| self.is_full(id, load));

@@ -143,7 +143,8 @@ impl Catalog {
 
     /// Notes that a queue has gained or lost a subscribed consumer.
     pub(crate) fn update_lifetime(&mut self, queue: LogId) {
-        let (Some(key), now) = (self.owner_of(queue), self.time) else { return };
+        let now = self.time;
+        let Some(key) = self.owner_of(queue) else { return };
         let auto_deletes = self.destinations.get(key).declared().is_some_and(|it| it.declaration.auto_delete);
         if auto_deletes && self.subscribed_to(key).next().is_none() {
             self.change_declared(key, |it| it.abandon(now));

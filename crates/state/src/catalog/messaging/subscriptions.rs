@@ -179,7 +179,9 @@ impl Catalog {
     /// fraction of the time that their removal does. Returns the number of filters examined.
     pub(crate) fn end_session_filters(&mut self, key: u32, session: &mut StoredSession) -> u64 {
         let Destination { id, namespace, config, .. } = self.destinations.get(key);
-        let (id, namespace, Some(config)) = (*id, *namespace, config) else { return 0 };
+        let id = *id;
+        let namespace = *namespace;
+        let Some(config) = config else { return 0 };
         let examined = config.filters.len() as u64;
         let mut owners = BTreeSet::new();
         let mut others = Vec::new();
