@@ -48,6 +48,24 @@ def test_test_of_the_guide() -> None:
     run("pytest", "--quiet")
 
 
+def test_relay_that_waits_for_the_cluster_ends_before_the_interpreter() -> None:
+    program = """
+import atexit, os, threading, time
+# Exit handlers run in reverse order, so this one runs last.
+atexit.register(lambda: os._exit(any(it.name == "restante-outbox" for it in threading.enumerate())))
+import django
+django.setup()
+from accounts.tasks import sign_up
+from restante._outbox.batch import log
+# A slow log keeps the relay busy after its client has closed.
+log.addFilter(lambda _: time.sleep(0.5))
+sign_up("ada")
+"""
+    append("program.py", program)
+    run("django", "migrate")
+    run("program", RESTANTE_SERVERS=f"127.0.0.1:{free_port()}")
+
+
 def test_worker_relays_schedules_answers_probes_and_reloads(restante_client: restante.Client) -> None:
     port = free_port()
     nowhere = free_port()

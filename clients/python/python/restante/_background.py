@@ -55,7 +55,7 @@ class Connection:
             watcher = threading.Thread(target=_log_servers, args=[changes], name="restante-log", daemon=True)
             watcher.start()
             _connections.add(self)
-            _watchers[watcher] = _native.forks()
+            join_at_exit(watcher)
         return native
 
     def close(self) -> _native.Operation[object] | None:
@@ -95,7 +95,16 @@ def _is_token_function(name: str, value: object) -> bool:
 
 _connections: weakref.WeakSet[Connection] = weakref.WeakSet()
 # Each with the `_native.forks()` of its process. After a fork by a C program, Python takes the parent's to be alive.
-_watchers: weakref.WeakKeyDictionary[threading.Thread, int] = weakref.WeakKeyDictionary()
+_threads: weakref.WeakKeyDictionary[threading.Thread, int] = weakref.WeakKeyDictionary()
+
+
+def join_at_exit(thread: threading.Thread) -> None:
+    """Has the process wait for a started daemon thread that ends once its client is closed.
+
+    Closing the client makes that thread's call fail. If Python ends the thread while the native module is creating the
+    exception, the process aborts.
+    """
+    _threads[thread] = _native.forks()
 
 
 def _next(stream: _native.Stream) -> Any:
@@ -143,6 +152,6 @@ def close_all() -> None:
         if closing := connection.close():
             closing.detach()
     # This includes the clients that were garbage collected and are still closing.
-    for watcher, forks in list(_watchers.items()):
+    for thread, forks in list(_threads.items()):
         if forks == _native.forks():
-            watcher.join(_EXIT_SECONDS_MAX)
+            thread.join(_EXIT_SECONDS_MAX)

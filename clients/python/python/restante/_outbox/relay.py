@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack
 
-from .. import _native
+from .. import _background, _native
 from ..tasks import Tasks
 from .batch import Batch, log
 from .records import RecordTopic
@@ -81,6 +81,7 @@ class Relay:
                 state.thread = threading.Thread(target=self._run, args=[state], name="restante-outbox", daemon=True)
                 try:
                     state.thread.start()
+                    _background.join_at_exit(state.thread)
                 except RuntimeError as error:
                     state.thread = None
                     log.warning("cannot start the outbox's relay, so a worker will send its jobs: %s", error)
