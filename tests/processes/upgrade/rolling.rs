@@ -171,7 +171,7 @@ async fn upgrade_and_roll_back(first: &Build, old: &Build) {
 
     if first.supported < new.supported {
         eprintln!("== the old build refuses to run");
-        check_refusal(&mut cluster, 2, first);
+        check_refuses_to_start(&mut cluster, 2, first);
     } else {
         eprintln!("== the old build still runs, because it supports the level");
         restart(&mut cluster, 2, &old.held_at(new.supported), &load);
@@ -223,7 +223,7 @@ async fn upgrade_and_roll_back(first: &Build, old: &Build) {
 }
 
 /// Checks that `old` exits at a level that it does not support and leaves the server's data intact for this build.
-fn check_refusal(cluster: &mut Cluster, index: usize, old: &Build) {
+fn check_refuses_to_start(cluster: &mut Cluster, index: usize, old: &Build) {
     wait_until_caught_up(cluster, index);
     assert!(cluster.stop(index).success());
     let files_before = files(&cluster.data(index));
