@@ -17,13 +17,13 @@ from pathlib import Path
 # Old versions of dependencies accumulate until the cache exceeds this size and is emptied.
 SIZE_MAX_BYTES = 10 << 30
 
-# Each build of a run: its workspace, its target directory within the cache, and its profile.
-BUILDS = [
-    (".", ".", "dev"),
-    (".", ".", "checked"),
-    (".", "lint", "dev"),
-    ("clients/python", "interop/python-wheel/target", "dev"),
-]
+# The output directory of each build within the cache, and the lock file of its workspace.
+BUILDS = {
+    "debug": "Cargo.lock",
+    "checked": "Cargo.lock",
+    "lint/debug": "Cargo.lock",
+    "interop/python-wheel/target/debug": "clients/python/Cargo.lock",
+}
 
 
 def default_location() -> Path:
@@ -36,12 +36,26 @@ def toolchain_versions() -> str:
 
 
 def remove_own_crates(target: Path) -> None:
-    for workspace, directory, profile in BUILDS:
+    for directory, lock_file in BUILDS.items():
         if (target / directory).exists():
-            packages = tomllib.loads(Path(workspace, "Cargo.lock").read_text())["package"]
-            own = [f"--package={package['name']}" for package in packages if "source" not in package]
-            clean = ["cargo", "clean", "--quiet", f"--target-dir={target / directory}", f"--profile={profile}"]
-            subprocess.run([*clean, *own], cwd=workspace, check=True)
+            packages = tomllib.loads(Path(lock_file).read_text())["package"]
+            remove_packages(target / directory, {package["name"] for package in packages if "source" not in package})
+
+
+def remove_packages(output: Path, names: set[str]) -> None:
+    """Removes what Cargo has built of these packages. Raises `OSError` if Cargo no longer has a `.fingerprint` folder.
+
+    `cargo clean --package` goes by the names of targets, so with the fuzz target `http` it would also invalidate the
+    crate of that name, and all that depend on it. This function goes by the hash in each file's name.
+    """
+    units = [path.name.rpartition("-") for path in (output / ".fingerprint").iterdir()]
+    hashes = {unit_hash for name, _, unit_hash in units if name in names}
+    for path in list(output.glob("*/*")):
+        if path.name.split(".")[0].rpartition("-")[2] in hashes or path.parent.name == "incremental":
+            if path.is_dir():
+                shutil.rmtree(path)
+            else:
+                path.unlink()
 
 
 def size_in_bytes(directory: Path) -> int:

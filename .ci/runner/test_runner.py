@@ -6,7 +6,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from cache import cached_target
+from cache import cached_target, remove_packages
 from report import Report, failed_tests
 from schedule import Pool, Step, run_steps, with_needs
 
@@ -100,6 +100,15 @@ class CacheTest(RunnerTest):
         with self.assertRaises(KeyboardInterrupt), self.open_cache():
             raise KeyboardInterrupt
         self.assertFalse(self.run_is_warm())
+
+    def test_pruning_spares_a_dependency_with_the_name_of_an_own_target(self):
+        kept = {".fingerprint/http-0a/lib-http", "deps/http-0a.d", "deps/libhttp-0a.rlib"}
+        own = {".fingerprint/own-fuzz-1b/bin-http", "deps/http-1b.d", "deps/http-1b", "incremental/http-x/cache"}
+        for path in map(Path, kept | own):
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.touch()
+        remove_packages(self.directory, {"own-fuzz"})
+        self.assertEqual({path for path in kept | own if Path(path).exists()}, kept)
 
     def test_concurrent_run_goes_without_the_cache(self):
         with self.open_cache(), self.open_cache() as second:
