@@ -18,6 +18,8 @@ log.addHandler(logging.NullHandler())
 
 # A closing client gives up after `close_timeout`, so this only bounds a longer setting.
 _EXIT_SECONDS_MAX = 10.0
+# A thread that is still running this long after its client has closed waits for something else, such as a database.
+_CALLER_EXIT_SECONDS_MAX = 2.0
 
 
 class Connection:
@@ -55,7 +57,7 @@ class Connection:
             watcher = threading.Thread(target=_log_servers, args=[changes], name="restante-log", daemon=True)
             watcher.start()
             _connections.add(self)
-            join_at_exit(watcher)
+            _watchers[watcher] = _native.forks()
         return native
 
     def close(self) -> _native.Operation[object] | None:
@@ -95,7 +97,8 @@ def _is_token_function(name: str, value: object) -> bool:
 
 _connections: weakref.WeakSet[Connection] = weakref.WeakSet()
 # Each with the `_native.forks()` of its process. After a fork by a C program, Python takes the parent's to be alive.
-_threads: weakref.WeakKeyDictionary[threading.Thread, int] = weakref.WeakKeyDictionary()
+_watchers: weakref.WeakKeyDictionary[threading.Thread, int] = weakref.WeakKeyDictionary()
+_callers: weakref.WeakKeyDictionary[threading.Thread, int] = weakref.WeakKeyDictionary()
 
 
 def join_at_exit(thread: threading.Thread) -> None:
@@ -104,7 +107,7 @@ def join_at_exit(thread: threading.Thread) -> None:
     Closing the client makes that thread's call fail. If Python ends the thread while the native module is creating the
     exception, the process aborts.
     """
-    _threads[thread] = _native.forks()
+    _callers[thread] = _native.forks()
 
 
 def _next(stream: _native.Stream) -> Any:
@@ -152,6 +155,11 @@ def close_all() -> None:
         if closing := connection.close():
             closing.detach()
     # This includes the clients that were garbage collected and are still closing.
-    for thread, forks in list(_threads.items()):
+    _join(_watchers, _EXIT_SECONDS_MAX)
+    _join(_callers, _CALLER_EXIT_SECONDS_MAX)
+
+
+def _join(threads: weakref.WeakKeyDictionary[threading.Thread, int], seconds_max: float) -> None:
+    for thread, forks in list(threads.items()):
         if forks == _native.forks():
-            thread.join(_EXIT_SECONDS_MAX)
+            thread.join(seconds_max)
