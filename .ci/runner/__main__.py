@@ -63,7 +63,9 @@ def main() -> int:
         os.environ.pop(variable, None)
     LOGS.mkdir(parents=True, exist_ok=True)
     with target_directory() as target:
-        os.environ["CARGO_TARGET_DIR"] = str((target or Path("target")).resolve())
+        target = (target or Path("target")).resolve()
+        cache.remove_outdated_installs(target)
+        os.environ["CARGO_TARGET_DIR"] = str(target)
         results = run_steps(steps, LOGS, reason_to_stop, report.print_start, report.print_result)
     report.print_summary(results)
     return 1 if any(result.failure for result in results) else 0

@@ -6,6 +6,7 @@ another clone for a current one.
 
 import contextlib
 import fcntl
+import hashlib
 import os
 import shutil
 import subprocess
@@ -24,6 +25,9 @@ BUILDS = {
     "lint/debug": "Cargo.lock",
     "interop/python-wheel/target/debug": "clients/python/Cargo.lock",
 }
+
+# The files that say which Python and npm packages the interoperability tests install.
+PACKAGE_LISTS = ["tests/interop/*.sh", "tests/**/requirements.txt", "clients/python/*.txt", "clients/python/pyproject.toml"]
 
 
 def default_location() -> Path:
@@ -56,6 +60,26 @@ def remove_packages(output: Path, names: set[str]) -> None:
                 shutil.rmtree(path)
             else:
                 path.unlink()
+
+
+def remove_outdated_installs(target: Path) -> None:
+    """Removes the topics' Python and npm packages if `PACKAGE_LISTS` have changed since the previous call.
+
+    pip and npm only add packages. One that is no longer listed would stay, and let a test pass that fails without the cache.
+    """
+    files = sorted(path for pattern in PACKAGE_LISTS for path in Path().glob(pattern))
+    digest = hashlib.sha256(b"".join(path.read_bytes() for path in files)).hexdigest()
+    topics = target / "interop"
+    stamp = topics / "package-lists.sha256"
+    if stamp.exists() and stamp.read_text() == digest:
+        return
+    for folder in [*topics.glob("*/venv"), *topics.glob("*/node_modules")]:
+        shutil.rmtree(folder)
+    # npm would install all that these name again.
+    for manifest in list(topics.glob("*/package*.json")):
+        manifest.unlink()
+    topics.mkdir(parents=True, exist_ok=True)
+    stamp.write_text(digest)
 
 
 def size_in_bytes(directory: Path) -> int:

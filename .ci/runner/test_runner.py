@@ -6,7 +6,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from cache import cached_target, remove_packages
+from cache import cached_target, remove_outdated_installs, remove_packages
 from report import Report, failed_tests
 from schedule import Pool, Step, run_steps, with_needs
 
@@ -109,6 +109,22 @@ class CacheTest(RunnerTest):
             path.touch()
         remove_packages(self.directory, {"own-fuzz"})
         self.assertEqual({path for path in kept | own if Path(path).exists()}, kept)
+
+    def test_installs_are_kept_until_a_package_list_changes(self):
+        topic = Path("tests/interop/mqtt.sh")
+        topic.parent.mkdir(parents=True)
+        topic.write_text("need_python paho-mqtt; need_node mqtt")
+        remove_outdated_installs(Path("target"))
+        installs = [Path("target/interop/mqtt", name) for name in ("venv/paho", "node_modules/mqtt", "package.json")]
+        for path in installs:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.touch()
+
+        remove_outdated_installs(Path("target"))
+        self.assertEqual([path for path in installs if path.exists()], installs)
+        topic.write_text("need_python httpx")
+        remove_outdated_installs(Path("target"))
+        self.assertEqual([path for path in installs if path.exists()], [])
 
     def test_concurrent_run_goes_without_the_cache(self):
         with self.open_cache(), self.open_cache() as second:
