@@ -4,8 +4,11 @@
 #     RESTANTE    the program under test, which is also on PATH as `restante`; it is built if the variable is not set
 #     work        an empty folder that is removed at exit
 #
-# The Python programs that the script runs can import `harness`.
-set -euo pipefail
+# The Python programs that the script runs can import `harness`. For example:
+#
+#     start_cluster 3
+#     restante queue create jobs
+set -Eeuo pipefail
 harness=$(realpath "$(dirname "${BASH_SOURCE[0]}")")
 
 fail() {
@@ -45,7 +48,7 @@ clean_up() {
     rm -rf "$work"
 }
 trap clean_up EXIT
-trap 'echo "$0:$LINENO: \`$BASH_COMMAND\` exited with status $?" >&2' ERR
+trap 'echo "${BASH_SOURCE[0]:-$0}:$LINENO: \`$BASH_COMMAND\` exited with status $?" >&2' ERR
 
 # wait_until COMMAND...: repeats a command until it succeeds, for at most `$timeout_seconds`, by default 60.
 wait_until() {
@@ -86,6 +89,7 @@ start_program() {
 kill_programs() {
     local name
     for name in "$@"; do
+        [ -n "${pids[$name]:-}" ] || fail "no program named $name is running; these are: ${!pids[*]}"
         kill -KILL "${pids[$name]}" 2>/dev/null || true
     done
     for name in "$@"; do
@@ -109,7 +113,7 @@ wait_until_ready() {
 
 # start_cluster COUNT [OPTION...]: runs `restante cluster` as the program `cluster`, and waits until it is ready. Exports
 # RESTANTE_SERVERS, and the first server's URL as RESTANTE_URL. If ADMIN_TOKEN is set, the cluster requires authentication, and
-# that is the administrator's token.
+# that is the administrator's token. To kill single servers, use `init_cluster` instead.
 start_cluster() {
     local ports auth=()
     ports=$(free_ports "$1")
@@ -124,7 +128,8 @@ start_cluster() {
 }
 
 # init_cluster NAME,... [OPTION...]: writes the files of `restante init` to `$work/cluster`, for servers on free ports. Exports
-# RESTANTE_SERVERS. A test may edit the files before it calls `start_initialized_cluster`.
+# RESTANTE_SERVERS. A test may edit the files before it calls `start_initialized_cluster`. The cluster requires TLS and
+# authentication: export RESTANTE_CONTEXTS=$work/cluster/admin.toml to use the CLI as its administrator.
 init_cluster() {
     local name address members='' addresses=''
     for name in ${1//,/ }; do
@@ -136,7 +141,8 @@ init_cluster() {
     export RESTANTE_SERVERS=${addresses#,}
 }
 
-# start_initialized_cluster: starts the servers of `init_cluster`, and waits until they are ready.
+# start_initialized_cluster: starts the servers of `init_cluster`, each as the program of its name, and waits
+# until they are ready.
 start_initialized_cluster() {
     local folder
     for folder in "$work"/cluster/servers/*; do

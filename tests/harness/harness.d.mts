@@ -54,7 +54,7 @@ export class Cluster {
   heal(): Promise<void>;
   /** Waits until every server accepts sends, and a cluster of three or more can lose a server. */
   untilReady(): Promise<void>;
-  /** Kills all servers. */
+  /** Kills all servers. Until then, they keep this process from exiting by itself. */
   close(): Promise<void>;
   /** Calls a route under `/v1` on the first running server, as the administrator. Returns the parsed response. */
   api(method: string, path: string, body?: object): Promise<ReturnType<typeof JSON.parse>>;

@@ -1,5 +1,8 @@
 // Starts Restante servers for the tests that are written in JavaScript or TypeScript.
 //
+//     import { after } from "node:test";
+//     import { Cluster } from "./harness.mjs";
+//
 //     const cluster = await new Cluster().start();
 //     after(() => cluster.close());
 //     await cluster.kill((await cluster.api("GET", "/status")).leader);
@@ -81,8 +84,15 @@ export class Program {
     assert.ok(!this.isStarted, `${this.title} is already started; stop it first`);
     const [file, ...args] = this.command;
     const log = openSync(this.#log, "a");
-    this.child = spawn(file, args, { env: { ...process.env, ...this.env }, stdio: ["ignore", log, log] });
+    const child = spawn(file, args, { env: { ...process.env, ...this.env }, stdio: ["ignore", log, log] });
     closeSync(log);
+    // A child that was not spawned must not be kept: until it has emitted its error, `kill` signals our own process group.
+    if (child.pid === undefined) {
+      child.on("error", () => {});
+      const advice = file === RESTANTE ? "set RESTANTE to the path of a build" : "install it";
+      throw new Error(`cannot run ${file} for ${this.title}; ${advice}`);
+    }
+    this.child = child;
     this.isStarted = true;
     programs.add(this);
     return this;
