@@ -9,6 +9,7 @@ administrator and has two roles with `${user}` and prefix patterns. Prints one J
 the medians, which should be at least 0.95, and the spread of the rounds' own ratios. Needs only Python 3.
 """
 
+import argparse
 import statistics
 import sys
 from pathlib import Path
@@ -21,12 +22,16 @@ USERS = 10_000
 
 
 def main():
-    if len(sys.argv) not in (2, 3) or not all(rounds.isdigit() and int(rounds) > 0 for rounds in sys.argv[2:]):
-        raise SystemExit(__doc__)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("binary")
+    parser.add_argument("rounds", type=int, nargs="?", default=9)
+    arguments = parser.parse_args()
+    if arguments.rounds < 1:
+        parser.error("rounds must be positive")
     setups = [("without", [], []), ("with", ["--auth", "--users", str(USERS)], [])]
-    for order in alternating(setups, int(sys.argv[2]) if sys.argv[2:] else 9):
+    for order in alternating(setups, arguments.rounds):
         for _, flags, results in order:
-            results.append(local_bench("w1", "--seconds", SECONDS, *flags, binary=sys.argv[1]))
+            results.append(local_bench("w1", "--seconds", SECONDS, *flags, binary=arguments.binary))
     plain, secured = ([round(result["e2e_per_s"]) for result in results] for _, _, results in setups)
     for (name, _, results), rates in zip(setups, (plain, secured), strict=True):
         cpu = statistics.median(result["broker_cpu_s_per_M"] for result in results)
