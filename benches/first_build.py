@@ -6,7 +6,8 @@
 The commands run in the README's order in a fresh clone, after its dependencies are downloaded. They share one build, so
 the figure for `cargo test` includes that of the demo. HEAD may take 1.15 times the CPU time of release 0.3.0.
 
-A round takes about 30 minutes on two cores, and needs an idle machine with ports 8080 to 8082 free.
+A round takes about 30 minutes on two cores, and needs an idle machine with ports 8080 to 8082 free. The speed of a
+virtual machine can change by more than the budget within one round, so judge by the median of several.
 
 Needs only Python 3, Git and Rust. Prints one JSON object per measurement, and exits with 1 if a command fails or a median
 exceeds its budget.
@@ -60,7 +61,7 @@ def measure(commit):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=1, help="rounds of all measurements, in alternation (default: 1)")
+    parser.add_argument("--rounds", type=int, default=3, help="rounds of all measurements, in alternation (default: 3)")
     rounds = parser.parse_args().rounds
     if rounds < 1:
         parser.error("--rounds must be positive")
