@@ -27,7 +27,12 @@ BUILDS = {
 }
 
 # The files that say which Python and npm packages the interoperability tests install.
-PACKAGE_LISTS = ["tests/interop/*.sh", "tests/**/requirements.txt", "clients/python/*.txt", "clients/python/pyproject.toml"]
+PACKAGE_LISTS = [
+    "tests/interop/*.sh",
+    "tests/**/requirements.txt",
+    "clients/python/requirements-dev.txt",
+    "clients/python/pyproject.toml",
+]
 
 
 def default_location() -> Path:
@@ -65,7 +70,7 @@ def remove_packages(output: Path, names: set[str]) -> None:
 def remove_outdated_installs(target: Path) -> None:
     """Removes the topics' Python and npm packages if `PACKAGE_LISTS` have changed since the previous call.
 
-    pip and npm only add packages. One that is no longer listed would stay, and let a test pass that fails without the cache.
+    pip and npm only add packages. One that is no longer listed would stay, and hide that a test still needs it.
     """
     files = sorted(path for pattern in PACKAGE_LISTS for path in Path().glob(pattern))
     digest = hashlib.sha256(b"".join(path.read_bytes() for path in files)).hexdigest()
