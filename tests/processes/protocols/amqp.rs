@@ -9,7 +9,8 @@ use restante_amqp::codec::{self, Decoded, Encoder, FRAME_BYTES_MAX, Frame};
 use restante_amqp::protocol::basic::AMQPMethod as Basic;
 use restante_amqp::protocol::{AMQPClass, basic, channel, confirm, connection, queue};
 
-use crate::support::{Cluster, wait_for};
+use crate::support::http::ask;
+use crate::support::{Cluster, signal, wait_for};
 
 /// A connection with channel 1 open.
 struct Client {
@@ -125,4 +126,27 @@ fn connections_outlast_the_leader_and_lose_nothing_when_they_end() {
 
     let closed = connect(1, 2).next();
     assert!(matches!(closed, AMQPClass::Connection(connection::AMQPMethod::Close(it)) if it.reply_code == 320));
+}
+
+#[test]
+fn server_that_is_cut_off_releases_its_clients_when_it_stops_taking_new_ones() {
+    let cluster = Cluster::start(3);
+    let address = cluster.address(0);
+    let mut clients = [(); 3].map(|()| wait_for("a connection", || Client::connect(&address, 0)));
+    let [producer, worker, _idle] = &mut clients;
+    let declare = queue::Declare { queue: "jobs".into(), ..Default::default() };
+    producer.call(1, AMQPClass::Queue(queue::AMQPMethod::Declare(declare)));
+    producer.call(1, AMQPClass::Confirm(confirm::AMQPMethod::Select(confirm::Select::default())));
+    worker.consume();
+
+    let signal_others = |name| (1..3).for_each(|index| signal(cluster.pid(index), name));
+    signal_others("STOP");
+    wait_for("the server to notice", || (ask(&address, "GET", "/health/serving", None).status == 503).then_some(()));
+    assert!(Client::connect(&address, 0).is_none());
+    // A server that still held the connections would now resume, and keep them for good.
+    signal_others("CONT");
+    for mut client in clients {
+        let closed = client.next();
+        assert!(matches!(closed, AMQPClass::Connection(connection::AMQPMethod::Close(it)) if it.reply_code == 320));
+    }
 }

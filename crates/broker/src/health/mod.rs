@@ -63,7 +63,7 @@ async fn control(
             registry.set_unavailable(error_code(&verdict));
         }
         let cut_off = [Impairment::NoQuorum, Impairment::NoLeader, Impairment::Behind];
-        registry.observe_health(!cut_off.into_iter().any(|it| verdict.has(it)));
+        registry.observe_health(!cut_off.into_iter().any(|it| verdict.has(it)), verdict.is_outranked);
         if before.request_allowance() != verdict.request_allowance() {
             registry.lock().batcher.allowance = verdict.request_allowance();
         }

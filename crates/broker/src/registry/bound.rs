@@ -1,7 +1,7 @@
 //! The sessions that hold a replicated connection.
 //!
-//! The client of such a session cannot resume elsewhere, and may not resend what it has published. So the session outlasts a
-//! short outage, and may finish its input when it is redirected.
+//! The client of such a session cannot resume elsewhere, and may not resend what it has published. So the session waits
+//! through an election unless another server is better, and may finish its input when it is redirected.
 
 use std::time::Duration;
 
@@ -16,8 +16,7 @@ use crate::random::new_request_id;
 use crate::registry::author::Author;
 use crate::registry::{RegistryState, SessionId};
 
-/// How long connections stay open after this server has stopped serving for lack of a leader. It may be cut off from a majority
-/// at which their clients could work.
+/// How long connections wait for a leader while no better server is known. One may exist that this server does not hear of.
 const OUTAGE_MAX: Duration = Duration::from_secs(10);
 
 impl RegistryState {
@@ -66,11 +65,12 @@ impl RegistryState {
         }
     }
 
-    /// Ends the sessions that have waited for a leader for [`OUTAGE_MAX`].
-    pub(super) fn limit_outage(&mut self, now: Instant) {
+    /// Ends the sessions that wait for this server to resume, once it `is_outranked` or after [`OUTAGE_MAX`]. The handshakes of
+    /// AMQP and MQTT stop waiting on the same verdict.
+    pub(super) fn limit_outage(&mut self, now: Instant, is_outranked: bool) {
         let is_outage = self.unavailable == Some(ErrorCode::NoLeader);
         self.outage_since = is_outage.then(|| self.outage_since.unwrap_or(now));
-        if self.outage_since.take_if(|since| now >= *since + OUTAGE_MAX).is_some() {
+        if self.outage_since.is_some_and(|since| is_outranked || now >= since + OUTAGE_MAX) {
             self.end_bound_sessions(&ErrorCode::NoLeader);
         }
     }
@@ -78,8 +78,10 @@ impl RegistryState {
     /// Ends the sessions that hold connections, without letting them finish.
     pub fn end_bound_sessions(&mut self, reason: &ErrorCode) {
         for id in Vec::from_iter(self.connections.values().copied()) {
-            self.redirect_session(id, reason);
-            self.wake();
+            if self.sessions.get(&id).is_some_and(|session| !session.ending) {
+                self.redirect_session(id, reason);
+            }
         }
+        self.wake();
     }
 }

@@ -277,12 +277,13 @@ impl SessionRegistry {
         self.lock().sessions.len()
     }
 
-    /// Records that this process is running, and whether it keeps up with a leader. Call it several times per second.
-    pub fn observe_health(&self, is_current: bool) {
+    /// Records that this process is running, whether it keeps up with a leader, and whether its clients are better off at
+    /// another server. Call it several times per second.
+    pub fn observe_health(&self, is_current: bool, is_outranked: bool) {
         let registry = &mut *self.lock();
         let works = is_current && registry.unavailable.is_none();
         registry.failures.observe(restante_runtime::now(), registry.batcher.time, works, registry.next_session);
-        registry.limit_outage(restante_runtime::now());
+        registry.limit_outage(restante_runtime::now(), is_outranked);
     }
 
     /// With `Some`, redirects sessions and stops serving. With `None`, resumes serving.
