@@ -51,7 +51,7 @@ pub struct ConnectArgs {
     /// How long to retry before failing, e.g. 500ms or 10s [default: 10s, and up to 60s while a slow cluster works]
     #[arg(long, value_name = "DURATION", env = "RESTANTE_TIMEOUT", value_parser = values::duration, global = true)]
     pub timeout: Option<Duration>,
-    /// How long to wait for a server to answer before trying the next; must exceed the round-trip time
+    /// How long to wait for a server to answer before also trying the next
     #[arg(long, value_name = "DURATION", env = "RESTANTE_CONNECT_TIMEOUT", default_value = "500ms",
           value_parser = values::duration, global = true)]
     pub connect_timeout: Duration,

@@ -43,7 +43,10 @@ export interface ConnectOptions {
    * to 60,000 while servers that are alive answer slowly.
    */
   timeoutMs?: number | undefined;
-  /** How long a server may take to answer a health check before the next is tried. Default: 2,000. */
+  /**
+   * How long a server may take to answer a health check before the next is tried as well. The check continues for four
+   * times as long, and a server that turns out to be distant gets up to that time. Default: 2,000.
+   */
   connectTimeoutMs?: number | undefined;
   /** Default: `console`. */
   logger?: Logger | undefined;

@@ -50,17 +50,17 @@ pub struct ClientSettings {
     /// [`Client::connect_with`](crate::Client::connect_with) fills in a missing host and pid with those of this process.
     pub consumer_label: ConsumerLabel,
     /// The client fails over when a server answers nothing for this long. Deliveries are not answers, but the time that
-    /// they take to arrive is added. Default: 1 s.
+    /// they take to arrive is added. A ping always gets two measured round trips, of up to 2 s each. Default: 1 s.
     ///
     /// Pings are sent every third of this time. On an idle connection the interval grows to a tenth of the idle time,
     /// up to five times this value and at most 10 s.
     pub heartbeat_timeout: Duration,
-    /// The client tries the next server when connecting, or then the handshake, takes this long. Each needs one round
-    /// trip. It also limits the wait for the preferred server to find a leader. Default: 500 ms.
+    /// The client also tries the next server when connecting, or then the handshake, takes this long. The last six such attempts
+    /// continue, and the first server to answer is used, so the round trip may be longer than this. It also limits the wait for
+    /// the preferred server to find a leader. Default: 500 ms.
     ///
     /// Connecting with TLS may take twice as long, and a handshake with a password four times. After handshakes with
-    /// credentials or a namespace have timed out, they are given up to ten times as long. Both timeouts also grow on a link
-    /// that turns out to be slow.
+    /// credentials or a namespace have timed out, they are given up to ten times as long.
     pub connect_timeout: Duration,
     /// Initial reconnect delay, doubled after each round through all servers. Default: 10 ms.
     pub backoff_min: Duration,

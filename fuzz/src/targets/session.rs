@@ -161,7 +161,7 @@ impl Run {
         while let Some(output) = self.session.poll_output() {
             match output {
                 Output::Connect { .. } => self.connect_requested = true,
-                Output::Disconnect => self.connect_requested = false,
+                Output::Disconnect | Output::MoveToBackground(_) => self.connect_requested = false,
                 Output::Response { token, result } => {
                     assert!(self.waiting.remove(&token), "duplicate or unsolicited response");
                     match result {
@@ -193,6 +193,8 @@ impl Run {
                 }
                 Output::Attached(_)
                 | Output::FetchToken
+                | Output::Resume(_)
+                | Output::Cancel(_)
                 | Output::Capacity(_)
                 | Output::Arrived(_)
                 | Output::Acked { .. } => {}

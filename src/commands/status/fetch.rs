@@ -9,6 +9,7 @@ use restante_client::Admin;
 use restante_client::cluster::{ClusterView, Health, NamespaceStatus, Problem};
 use restante_proto::security::auth::DEFAULT_NAMESPACE;
 use restante_runtime as runtime;
+use restante_runtime::{Network as _, RealNetwork};
 
 use crate::common::connection::Connection;
 use crate::common::failure::{Exit, Failure};
@@ -16,6 +17,9 @@ use crate::common::status_query::{QueryError, query};
 
 /// Connecting, the handshake and the request take one round trip each, and one more is spare.
 const STATUS_ROUND_TRIPS: u32 = 4;
+/// How many connect timeouts the silent addresses get if none has answered. By default, that allows for a round trip of 1.5 s
+/// with TLS.
+const DISTANT_ROUND_TRIPS: u32 = 16;
 /// How long an address may take before the next is tried as well. Asking all at once would count this command among the
 /// clients of every server.
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
@@ -104,9 +108,42 @@ pub async fn fetch_view(connection: &Connection, digest: bool) -> Result<Cluster
 
 /// Returns the first answer that names a leader. Without one, a server may be cut off, so the best of all is returned.
 async fn best_answer(connection: &Connection) -> Result<(&str, ClusterView), Failure> {
-    let attempts = (0..).zip(&connection.servers).map(|(position, address)| async move {
+    let began = runtime::now();
+    let near = ask_all(connection.servers.iter().map(String::as_str), |address| ask(connection, address, false));
+    let errors = match near.await {
+        Ok(answer) => return Ok(answer),
+        Err(errors) => errors,
+    };
+    // The servers may be distant, not dead. Only now does waiting for that delay no answer.
+    let left = connection.timeout.saturating_sub(runtime::now().saturating_duration_since(began));
+    let timeout = connection.round_trips(DISTANT_ROUND_TRIPS).min(left);
+    if timeout <= connection.round_trips(STATUS_ROUND_TRIPS) || errors.iter().any(|(_, error)| error.denial.is_some()) {
+        return Err(no_answer(errors));
+    }
+    let request = |admin: Admin| async move { admin.cluster().await };
+    let ask_again = |address| {
+        let before = errors.iter().find(|(asked, _)| *asked == address).map(|(_, error)| error.clone());
+        async move {
+            let probe = runtime::timeout(connection.connect_timeout, RealNetwork.connect(address)).await;
+            let is_refused = probe.is_ok_and(|connected| connected.is_err());
+            match before.filter(|_| is_refused) {
+                Some(error) => Err(error),
+                None => query(&connection.security, address, timeout, false, request).await,
+            }
+        }
+    };
+    ask_all(errors.iter().map(|(address, _)| *address), ask_again).await.map_err(no_answer)
+}
+
+/// Asks the addresses in a staggered order. Returns the best answer, or the error of each address.
+async fn ask_all<'a, F: Future<Output = Result<ClusterView, QueryError>>>(
+    addresses: impl Iterator<Item = &'a str>,
+    ask: impl Fn(&'a str) -> F,
+) -> Result<(&'a str, ClusterView), Vec<(&'a str, QueryError)>> {
+    let ask = &ask;
+    let attempts = (0..).zip(addresses).map(|(position, address)| async move {
         runtime::sleep(NEXT_ADDRESS_DELAY * position).await;
-        (address.as_str(), ask(connection, address, false).await)
+        (address, ask(address).await)
     });
     let mut attempts: FuturesUnordered<_> = attempts.collect();
     let mut answers = Vec::new();
@@ -119,7 +156,7 @@ async fn best_answer(connection: &Connection) -> Result<(&str, ClusterView), Fai
         }
     }
     let reports = |view: &ClusterView| view.servers.iter().filter(|server| server.details.is_some()).count();
-    answers.into_iter().max_by_key(|(_, view)| (view.voters_reachable, reports(view))).ok_or_else(|| no_answer(errors))
+    answers.into_iter().max_by_key(|(_, view)| (view.voters_reachable, reports(view))).ok_or(errors)
 }
 
 async fn ask(connection: &Connection, address: &str, digest: bool) -> Result<ClusterView, QueryError> {

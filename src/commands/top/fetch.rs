@@ -94,11 +94,14 @@ impl<'a> Source<'a> {
     /// # Errors
     /// No server is reachable, or those that are deny access.
     pub async fn snapshot(&mut self) -> Result<Snapshot, Failure> {
+        let began = runtime::now();
         let view = self.viewer.fetch(false).await?;
+        let view_time = runtime::now().saturating_duration_since(began);
         let traffic = match view.cluster() {
             Some(cluster) if cluster.leader.is_none() => Err("there is no leader".to_owned()),
             cluster => {
-                let timeout = self.connection.round_trips(TRAFFIC_ROUND_TRIPS);
+                // Over a slow link, the traffic takes about as long as the view.
+                let timeout = self.connection.round_trips(TRAFFIC_ROUND_TRIPS).max(view_time * 2);
                 runtime::timeout(timeout, self.traffic(cluster.is_some()))
                     .await
                     .unwrap_or_else(|_| Err("timed out".to_owned()))

@@ -1,6 +1,7 @@
-//! Jobs whose message and result each take longer to transfer than their lease lasts.
+//! Jobs whose message and result each take longer to transfer than their lease lasts, and clients that are far from their servers.
 
 use std::process::Stdio;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -8,6 +9,7 @@ use crate::cli::queues::Background;
 use crate::http::api::Api;
 use crate::http::inbox::{next_frame, send_frame, socket};
 use crate::http::queues::with_queue;
+use crate::security::tls::cluster::SecureCluster;
 use crate::support::{Cluster, forwarder, restante, wait_for};
 
 const JOB_BYTES: usize = 250_000;
@@ -61,4 +63,19 @@ fn renewals_end_when_the_job_has_arrived() {
     next_frame(&mut worker, "detached").unwrap();
     api.post("/queues/jobs/receive?wait=20", json!({ "lease_ms": 200 }), 200);
     wait_for("the lease to expire", || (counters(&api)["dead_lettered"] == 1).then_some(()));
+}
+
+#[test]
+fn default_timeouts_allow_a_round_trip_of_one_and_a_half_seconds_with_tls() {
+    let cluster = SecureCluster::start(1, "");
+    cluster.run("queue create jobs").ok();
+    let distant = forwarder::distant(cluster.addresses["a"].clone(), Duration::from_millis(1500));
+    let access = format!("--servers {distant} --ca restante-cluster/server-ca.pem");
+    std::thread::scope(|scope| {
+        for line in ["status", "send --queue jobs hello"] {
+            let mut command = cluster.command(&format!("{line} {access}"));
+            command.env("RESTANTE_TOKEN", cluster.admin_token());
+            scope.spawn(move || crate::support::run(&mut command).ok());
+        }
+    });
 }

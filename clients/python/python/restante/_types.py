@@ -125,9 +125,9 @@ class ConnectOptions(TypedDict, total=False):
     """Whether to send credentials to other machines without TLS. Set it only if something else encrypts the traffic.
     Default: `RESTANTE_ALLOW_PLAINTEXT`."""
     heartbeat_timeout: Duration
-    """The client fails over when its server is silent for this long. Default: 1 s."""
+    """The client fails over when its server is silent for this long, or longer on a slow link. Default: 1 s."""
     connect_timeout: Duration
-    """The client tries the next server when connecting takes this long. Default: 500 ms."""
+    """The client also tries the next server when connecting takes this long. Default: 500 ms."""
     backoff_min: Duration
     """The first delay between rounds of connection attempts. Default: 10 ms."""
     backoff_max: Duration

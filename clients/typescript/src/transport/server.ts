@@ -1,46 +1,104 @@
-import { startTimeout } from "../async.js";
+import { TIMER_MS_MAX } from "../arguments.js";
+import { type Deferred, deferred, startTimeout } from "../async.js";
 import { fromProblem, InvalidArgumentError, RejectedError, type RestanteError } from "../errors.js";
 import type { HttpResponse, Network } from "../platform/platform.js";
 
 /** A server that has answered this recently needs no health check, in milliseconds. */
 const FRESH_MS = 1000;
+/** A health check on a new connection takes a round trip each for TCP, TLS and the request, and one is spare. */
+const CHECK_ROUND_TRIPS = 4;
+/** For how many connect timeouts a health check continues, and so how many a distant server gets at most. */
+const CHECK_TIMEOUTS_MAX = 4;
 
 /** A server has not answered in time. */
 export class Silence extends Error {}
 
-/** One address, and what is known of its health. */
+/**
+ * One address, and what is known of its health.
+ *
+ * A timeout cannot tell a dead server from a distant one. So a health check continues after its timeout while the next
+ * server is tried, as in Happy Eyeballs (RFC 8305), and a late answer lengthens the timeout of this server only.
+ */
 export class Server {
   /** When it last answered, unless it has failed since. */
   answeredAt: number | undefined;
-  #check: Promise<void> | undefined;
+  /** The health check that calls are waiting for. An answer to an overdue one also resolves it. */
+  #check: Deferred | undefined;
+  /** Ends the requests of the health checks that are overdue. */
+  readonly #overdue = new Set<AbortController>();
+  /** The shortest recent exchange. A longer one may be due to the server or to a new connection. */
+  #roundTripMs: number | undefined;
 
+  /** @param onLateAnswer Called when a health check is answered after its timeout. */
   constructor(
     readonly url: string,
     private readonly network: Network,
     private readonly timeoutMs: number,
+    private readonly onLateAnswer: (server: Server) => void,
   ) {}
 
-  /** Throws unless the server responds. Concurrent calls share one request. */
-  async checkAlive(): Promise<void> {
-    if (this.answeredAt !== undefined && performance.now() - this.answeredAt < FRESH_MS) return;
-    this.#check ??= this.#probe().finally(() => (this.#check = undefined));
-    await this.#check;
+  /** The time that is added to timeouts because the server is distant, in milliseconds. */
+  get distanceMs(): number {
+    const neededMs = Math.min(CHECK_ROUND_TRIPS * (this.#roundTripMs ?? 0), CHECK_TIMEOUTS_MAX * this.timeoutMs);
+    return Math.max(Math.ceil(neededMs) - this.timeoutMs, 0);
   }
 
-  async #probe(): Promise<void> {
-    const controller = new AbortController();
-    const { signal } = controller;
-    const cancel = startTimeout(this.timeoutMs, () => controller.abort());
+  /** Records an answer that took `ms`. */
+  recordAnswer(ms: number): void {
+    this.answeredAt = performance.now();
+    this.#roundTripMs = Math.min(ms, this.#roundTripMs ?? ms);
+  }
+
+  /** Throws unless the server responds in time. Concurrent calls share one request. */
+  async checkAlive(): Promise<void> {
+    if (this.answeredAt !== undefined && performance.now() - this.answeredAt < FRESH_MS) return;
+    if (!this.#check) {
+      this.#check = deferred();
+      void this.#probe(this.#check);
+    }
+    await this.#check.promise;
+  }
+
+  /** Fails the calls that are waiting for a health check, so that they move to a server which has answered. */
+  stopWaiting(): void {
+    this.#check?.reject(new Silence("no answer to a health check before another server's"));
+  }
+
+  /** Ends the health checks that are overdue, which would keep the program alive. */
+  cancelOverdueChecks(): void {
+    for (const request of this.#overdue) request.abort();
+  }
+
+  async #probe(check: Deferred): Promise<void> {
+    const request = new AbortController();
+    const started = performance.now();
+    const timeoutMs = Math.min(this.timeoutMs + this.distanceMs, TIMER_MS_MAX);
+    const limitMs = Math.min(CHECK_TIMEOUTS_MAX * this.timeoutMs, TIMER_MS_MAX);
+    const cancels = [
+      startTimeout(timeoutMs, () => check.reject(new Silence(`no answer to a health check within ${timeoutMs} ms`))),
+      startTimeout(limitMs, () => request.abort()),
+    ];
+    let isOver = false;
+    const stopAwaiting = () => {
+      this.#check = undefined;
+      if (!isOver) this.#overdue.add(request);
+    };
+    check.promise.then(stopAwaiting, stopAwaiting);
     try {
       // Any status will do, because a proxy may forward only `/v1`.
-      await readText(
-        await this.network.request({ method: "GET", url: `${this.url}/health/live`, headers: {}, signal }),
-      );
-      this.answeredAt = performance.now();
+      const url = `${this.url}/health/live`;
+      await readText(await this.network.request({ method: "GET", url, headers: {}, signal: request.signal }));
+      const isLate = this.#overdue.has(request);
+      if (isLate) this.#roundTripMs = undefined;
+      this.recordAnswer(performance.now() - started);
+      this.#check?.resolve();
+      if (isLate) this.onLateAnswer(this);
     } catch (error) {
-      throw signal.aborted ? new Silence(`no answer to a health check within ${this.timeoutMs} ms`) : error;
+      check.reject(error);
     } finally {
-      cancel();
+      isOver = true;
+      this.#overdue.delete(request);
+      for (const cancel of cancels) cancel();
     }
   }
 

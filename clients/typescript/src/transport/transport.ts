@@ -77,6 +77,8 @@ export class Transport {
   readonly network: Network;
   readonly #servers: Server[];
   #current = 0;
+  /** The number of calls in progress. */
+  #calls = 0;
   /** Until a server has answered or a worker starts, failures at all addresses mean that the addresses are wrong. */
   #trustsAddresses = false;
   readonly #delays = new RecentDelays();
@@ -91,7 +93,10 @@ export class Transport {
     readonly platform: Platform,
   ) {
     this.network = platform.network(settings.tls);
-    this.#servers = settings.servers.map((url) => new Server(url, this.network, settings.connectTimeoutMs));
+    const onLateAnswer = (server: Server) => this.#returnTo(server);
+    this.#servers = settings.servers.map(
+      (url) => new Server(url, this.network, settings.connectTimeoutMs, onLateAnswer),
+    );
   }
 
   get server(): Server {
@@ -102,6 +107,14 @@ export class Transport {
   failOver(failed: Server): void {
     failed.answeredAt = undefined;
     if (failed === this.server) this.#current = (this.#current + 1) % this.#servers.length;
+  }
+
+  /** Returns to a server that has answered late, unless the current one has answered too. */
+  #returnTo(server: Server): void {
+    const current = this.server;
+    if (current.answeredAt !== undefined) return;
+    this.#current = this.#servers.indexOf(server);
+    current.stopWaiting();
   }
 
   /** Makes calls wait for servers that do not listen yet. A worker is often started together with its servers. */
@@ -168,10 +181,19 @@ export class Transport {
 
   /** Repeats `attempt` at one server after another, until it succeeds, fails for good, or the time is up. */
   async retry<T>(call: Call, attempt: (server: Server, signal: AbortSignal) => Promise<T>): Promise<T> {
+    this.#calls++;
+    try {
+      return await this.#retry(call, attempt);
+    } finally {
+      if (--this.#calls === 0) for (const server of this.#servers) server.cancelOverdueChecks();
+    }
+  }
+
+  async #retry<T>(call: Call, attempt: (server: Server, signal: AbortSignal) => Promise<T>): Promise<T> {
     const { action, effect, timeoutMs = this.settings.timeoutMs } = call;
     const due = performance.now() + timeoutMs;
     const isExtended = this.settings.extendsTimeout && (call.timeoutMs === undefined || call.isClientTimeout);
-    const deadline = () => due + (isExtended ? this.#delays.extraMs : 0);
+    const deadline = () => due + (isExtended ? this.#delays.extraMs + this.server.distanceMs : 0);
     const failures = new Map<Server, unknown>();
     let isUnknown = false;
     let mayRenewToken = typeof this.settings.token === "function";
@@ -188,8 +210,9 @@ export class Transport {
           if (server.answeredAt === undefined || effect === "once") await server.checkAlive();
           signal.throwIfAborted();
           mayBeSent = true;
+          const started = performance.now();
           const result = await attempt(server, signal);
-          server.answeredAt = performance.now();
+          server.recordAnswer(performance.now() - started);
           this.#trustsAddresses = true;
           return result;
         });
@@ -230,7 +253,8 @@ export class Transport {
     const controller = new AbortController();
     const started = performance.now();
     const waitMs = call.waitMs ?? 0;
-    const answerMs = Math.min(ANSWER_MS + this.#delays.extraMs, Math.max(deadline - started, ATTEMPT_MS_MIN));
+    const allowedMs = ANSWER_MS + this.#delays.extraMs + server.distanceMs;
+    const answerMs = Math.min(allowedMs, Math.max(deadline - started, ATTEMPT_MS_MIN));
     const limit = Math.ceil(answerMs + waitMs);
     const recordDelay = () => this.#delays.record(performance.now() - started - waitMs);
     let isOver = false;

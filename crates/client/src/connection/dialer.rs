@@ -1,5 +1,6 @@
 //! Opens connections, with TLS if it is configured, and keeps credentials off those that would expose them.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -23,6 +24,15 @@ pub(super) enum DialError {
     Tls(TlsError),
     /// The connection would expose the credentials.
     Plaintext,
+}
+
+/// An attempt to connect.
+pub(super) type Dial = BoxFuture<'static, Result<Connection, DialError>>;
+
+impl From<io::Error> for DialError {
+    fn from(error: io::Error) -> Self {
+        TlsError::of(&error).map_or_else(|| Self::Io(error.to_string()), |error| Self::Tls(error.clone()))
+    }
 }
 
 impl Dialer {
@@ -51,17 +61,14 @@ impl Dialer {
         self.token_source.as_ref().map(|fetch| fetch())
     }
 
-    pub(super) fn connect(&self, address: String) -> BoxFuture<'static, Result<Connection, DialError>> {
+    pub(super) fn connect(&self, address: String) -> Dial {
         let network = Arc::clone(&self.network);
         let guards_credentials = self.guards_credentials;
         Box::pin(async move {
             if guards_credentials && !is_loopback(&address) {
                 return Err(DialError::Plaintext);
             }
-            network.connect(&address).await.map_err(|error| match TlsError::of(&error) {
-                Some(error) => DialError::Tls(error.clone()),
-                None => DialError::Io(error.to_string()),
-            })
+            Ok(network.connect(&address).await?)
         })
     }
 }

@@ -10,9 +10,10 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::dialer::{DialError, Dialer};
+use super::background::{Background, Progress, await_answer};
+use super::dialer::{Dial, DialError, Dialer};
 use super::shared::{Observation, Shared};
-use crate::session::Output;
+use crate::session::{AttemptId, Output};
 use restante_proto::ServerAddress;
 use restante_proto::limits;
 use restante_proto::security::auth::Secret;
@@ -33,7 +34,8 @@ struct Driver {
     shared: Arc<Shared>,
     dialer: Dialer,
     fetching: Option<BoxFuture<'static, Result<Secret, String>>>,
-    connecting: Option<BoxFuture<'static, Result<Connection, DialError>>>,
+    connecting: Option<Dial>,
+    background: Background,
     connection: Option<Connection>,
     inbound: BytesMut,
     outbound: BytesMut,
@@ -64,6 +66,7 @@ struct Wakeup {
     unstalled: bool,
     fetched: Option<Result<Secret, String>>,
     connected: Option<Result<Connection, DialError>>,
+    progress: Option<Progress>,
     lost: Option<String>,
     /// In TLS 1.3, a client learns only from its first read that its certificate was rejected.
     tls_failure: Option<TlsError>,
@@ -78,6 +81,7 @@ pub(crate) async fn drive(shared: Arc<Shared>, dialer: Dialer, server: WatchSend
         dialer,
         fetching: None,
         connecting: None,
+        background: Background::default(),
         connection: None,
         inbound: BytesMut::new(),
         outbound: BytesMut::new(),
@@ -119,6 +123,9 @@ impl Driver {
                     Output::FetchToken => self.fetching = self.dialer.fetch_token(),
                     Output::Connect { address } => self.connecting = Some(self.dialer.connect(address)),
                     Output::Disconnect => self.disconnect(),
+                    Output::MoveToBackground(id) => self.move_to_background(id),
+                    Output::Resume(id) => self.connecting = self.background.take(id),
+                    Output::Cancel(id) => drop(self.background.take(id)),
                     Output::Attached(server) => {
                         runtime::observe(|| attached_event(server.as_ref()));
                         // Sending fails if there is no watcher, which is fine.
@@ -140,6 +147,16 @@ impl Driver {
         self.stalled = false;
     }
 
+    fn move_to_background(&mut self, id: AttemptId) {
+        // The copies leave the large buffers behind.
+        let copy = |buffer: &BytesMut| BytesMut::from(&buffer[..]);
+        let handshake = self.connection.take().map(|it| await_answer(it, copy(&self.inbound), copy(&self.outbound)));
+        if let Some(dial) = handshake.or(self.connecting.take()) {
+            self.background.add(id, dial);
+        }
+        self.disconnect();
+    }
+
     /// Refills the write buffer if it is empty, and returns the time of the session's next tick.
     fn fill(&mut self) -> Option<Duration> {
         let Self { shared, outbound, connection, .. } = self;
@@ -155,7 +172,7 @@ impl Driver {
     /// Polls the socket, the timer and the application until one needs attention. Both socket directions are polled
     /// each time, so neither starves the other.
     async fn wait(&mut self, mut sleep: Pin<&mut tokio::time::Sleep>, timed: bool) -> Wakeup {
-        let Self { shared, fetching, connecting, connection, inbound, outbound, stalled, .. } = self;
+        let Self { shared, fetching, connecting, background, connection, inbound, outbound, stalled, .. } = self;
         poll_fn(|context| {
             let mut wakeup = Wakeup::default();
             if let Some(future) = fetching
@@ -170,6 +187,7 @@ impl Driver {
                 *connecting = None;
                 wakeup.connected = Some(result);
             }
+            wakeup.progress = background.poll(context);
             if let Some(Connection { reader, writer, .. }) = connection {
                 while !outbound.is_empty() && wakeup.lost.is_none() {
                     match Pin::new(&mut *writer).poll_write(context, outbound) {
@@ -216,8 +234,9 @@ impl Driver {
             }
             wakeup.notified = shared.poll_notified(context);
             wakeup.tick = timed && sleep.as_mut().poll(context).is_ready();
-            let Wakeup { read, wrote, unstalled, fetched, connected, lost, notified, tick, tls_failure: _ } = &wakeup;
-            let has_result = fetched.is_some() || connected.is_some() || lost.is_some();
+            let Wakeup { read, wrote, unstalled, fetched, connected, progress, lost, notified, tick, tls_failure: _ } =
+                &wakeup;
+            let has_result = fetched.is_some() || connected.is_some() || progress.is_some() || lost.is_some();
             if *read > 0 || *wrote || *unstalled || *notified || *tick || has_result {
                 Poll::Ready(wakeup)
             } else {
@@ -270,6 +289,11 @@ impl Driver {
                     None => session.disconnected(now, cause),
                 }
                 *connection = None;
+            }
+            match wakeup.progress {
+                Some(Progress::Ready(id)) => session.attempt_ready(now, id),
+                Some(Progress::Failed(id)) => session.attempt_failed(id),
+                None => {}
             }
         });
         if let Some(reason) = violation {

@@ -219,6 +219,9 @@ impl State {
                 action @ (Output::FetchToken
                 | Output::Connect { .. }
                 | Output::Disconnect
+                | Output::MoveToBackground(_)
+                | Output::Resume(_)
+                | Output::Cancel(_)
                 | Output::Attached(_)
                 | Output::Finish) => {
                     self.actions.push_back(action);

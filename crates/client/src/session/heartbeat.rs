@@ -3,6 +3,8 @@
 //! Only an answer is such a sign: a pong, a keepalive, a reply to a request or command, or a stalled write that
 //! progresses. A server keeps pushing deliveries when the path to it has failed. But an answer may be queued behind
 //! those deliveries, so the time that they take to arrive does not count as silence.
+//!
+//! A ping always gets two round trips to be answered, so a distant server has a longer timeout than a near one.
 
 use std::time::Duration;
 
@@ -10,6 +12,8 @@ use super::bandwidth::MIN_RATE;
 
 /// The number of ping intervals of silence after which the connection has failed.
 pub(super) const INTERVALS: u32 = 3;
+/// The longest round trip that lengthens the timeout.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 
 /// The silence on one connection.
 #[derive(Debug, Default)]
@@ -20,12 +24,37 @@ pub(super) struct Heartbeat {
     last_ping: Duration,
     /// Pings sent since the last answer.
     unanswered: u32,
+    /// The shortest time that the handshake or a ping has taken. A longer one may be due to the server or to a lost packet.
+    round_trip: Duration,
+    /// The ping that is being timed, and when it was sent.
+    timed_ping: Option<(u64, Duration)>,
 }
 
 impl Heartbeat {
-    /// Starts measuring on a new connection.
-    pub(super) fn new(now: Duration) -> Self {
-        Self { silent_since: now, last_received: now, last_ping: now, unanswered: 0 }
+    /// Starts measuring on a new connection, whose handshake took `handshake_time`.
+    pub(super) fn new(now: Duration, handshake_time: Duration) -> Self {
+        let round_trip = handshake_time.min(ROUND_TRIP_MAX);
+        Self { silent_since: now, last_received: now, last_ping: now, unanswered: 0, round_trip, timed_ping: None }
+    }
+
+    /// The silence after which the connection has failed, if pings are `interval` apart.
+    pub(super) fn timeout(&self, interval: Duration) -> Duration {
+        (interval * INTERVALS).max(interval + self.round_trip * 2)
+    }
+
+    /// Whether the round trip lengthens the timeout.
+    pub(super) fn is_distant(&self, interval: Duration) -> bool {
+        self.timeout(interval) > interval * INTERVALS
+    }
+
+    pub(super) fn on_ping(&mut self, now: Duration, ping: u64) {
+        self.timed_ping.get_or_insert((ping, now));
+    }
+
+    pub(super) fn on_pong(&mut self, now: Duration, ping: u64) {
+        if let Some((_, sent_at)) = self.timed_ping.take_if(|(timed, _)| *timed <= ping) {
+            self.round_trip = self.round_trip.min(now.saturating_sub(sent_at));
+        }
     }
 
     pub(super) fn silent_since(&self) -> Duration {
@@ -69,6 +98,6 @@ impl Heartbeat {
         self.silent_since += now.saturating_sub(self.silent_since.max(self.last_ping) + interval);
         self.last_ping = now;
         self.unanswered += 1;
-        now.saturating_sub(self.silent_since.max(clear_at)) >= interval * INTERVALS
+        now.saturating_sub(self.silent_since.max(clear_at)) >= self.timeout(interval)
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 
+use super::background::{Attempt, AttemptId, Background, Step};
 use super::bandwidth::BandwidthEstimate;
 use super::heartbeat::{Heartbeat, INTERVALS};
 use super::login::Login;
@@ -25,7 +26,7 @@ enum Phase {
     /// The driver is opening a connection.
     Connecting { since: Duration, deadline: Duration },
     /// `Hello` was sent, and `Welcome` is outstanding.
-    Handshake { deadline: Duration },
+    Handshake { since: Duration, deadline: Duration },
     /// The handshake is complete.
     Up { since: Duration, server: ServerAddress },
     /// The session has ended.
@@ -40,12 +41,11 @@ pub(super) struct ServerLink {
     /// The protocol versions that the connected server supports.
     pub(super) server_versions: restante_proto::VersionRange,
     login: Login,
+    background: Background,
     /// How long the last connection took to open.
-    connect_time: Option<Duration>,
-    /// Attempts to connect that have timed out since then.
-    connect_timeouts: u32,
-    /// The shorter of the last two connect times. A single long one may come from a lost packet, not from a slow link.
-    round_trip: Duration,
+    connect_time: Duration,
+    /// How long the last answer to a `Hello` took.
+    handshake_time: Duration,
     cluster: Option<ClusterId>,
     heartbeat: Heartbeat,
     last_sent: Duration,
@@ -77,10 +77,8 @@ const SERVED_AFTER: Duration = Duration::from_secs(3);
 /// By how much the default timeout is extended at a time, and in all.
 const EXTENSION_STEP: Duration = Duration::from_millis(500);
 const EXTENSION_MAX: Duration = Duration::from_secs(50);
-/// By how much a slow link may lengthen the connect timeout.
-const CONNECT_TIMEOUT_FACTOR_MAX: u32 = 4;
-/// Round trips allowed for a handshake. Before a server refuses a login, it connects to the leader and catches up.
-const HANDSHAKE_ROUND_TRIPS: u32 = 7;
+/// How many connect timeouts a server gets at most to accept a client that another has rejected.
+const ROUND_TIMEOUT_FACTOR_MAX: u32 = 10;
 
 impl ServerLink {
     pub(super) fn new(settings: &ClientSettings) -> Self {
@@ -89,9 +87,9 @@ impl ServerLink {
             servers: Servers::new(&settings.servers, settings.backoff_min, settings.backoff_max),
             server_versions: CLIENT_VERSIONS,
             login: Login::new(settings),
-            connect_time: None,
-            connect_timeouts: 0,
-            round_trip: Duration::ZERO,
+            background: Background::default(),
+            connect_time: Duration::ZERO,
+            handshake_time: Duration::ZERO,
             cluster: settings.cluster,
             heartbeat: Heartbeat::default(),
             last_sent: Duration::ZERO,
@@ -134,6 +132,9 @@ impl ServerLink {
 
     /// Records a frame that shows that the server receives what the client sends.
     pub(super) fn on_answer(&mut self, now: Duration) {
+        if let Phase::Handshake { since, .. } = self.phase {
+            self.handshake_time = now.saturating_sub(since);
+        }
         self.heartbeat.on_answer(now);
         self.bandwidth.heard(now);
     }
@@ -151,6 +152,7 @@ impl ServerLink {
     /// Handles a pong. Id 0 is an unsolicited keepalive, which says nothing about bandwidth.
     pub(super) fn on_pong(&mut self, now: Duration, ping: u64) {
         if ping > 0 {
+            self.heartbeat.on_pong(now, ping);
             self.bandwidth.on_pong(now, ping);
         }
     }
@@ -164,6 +166,7 @@ impl ServerLink {
     pub(super) fn transmit_ping(&mut self, now: Duration, out: &mut BytesMut) {
         if let Some(ping) = self.ping.take() {
             self.last_sent = now;
+            self.heartbeat.on_ping(now, ping);
             self.bandwidth.on_ping(ping);
             frame::put(out, REQUEST_KIND, &Request::Ping(ping), &[]);
         }
@@ -190,7 +193,8 @@ impl ServerLink {
         };
         // Stay below the server's idle timeout.
         let pause = pause.min(PING_INTERVAL_MAX);
-        let quiet_since = if self.bandwidth.is_slow() {
+        // A link that seems slow or long is measured even while it is busy.
+        let quiet_since = if self.bandwidth.is_slow() || self.heartbeat.is_distant(base_interval) {
             last_ping
         } else {
             self.heartbeat.silent_since().min(self.last_sent).max(last_ping)
@@ -201,7 +205,7 @@ impl ServerLink {
     pub(super) fn next_tick(&self, settings: &ClientSettings) -> Option<Duration> {
         match self.phase {
             Phase::Waiting { at } => Some(at),
-            Phase::Fetching { deadline } | Phase::Connecting { deadline, .. } | Phase::Handshake { deadline } => {
+            Phase::Fetching { deadline } | Phase::Connecting { deadline, .. } | Phase::Handshake { deadline, .. } => {
                 Some(deadline)
             }
             Phase::Up { .. } => Some(self.ping_due(settings)),
@@ -239,12 +243,9 @@ impl ClientSession {
 
     /// Starts the handshake on a newly opened connection.
     pub fn connected(&mut self, now: Duration) {
-        let Phase::Connecting { since, deadline } = self.link.phase else { return };
-        let connect_time = now.min(deadline).saturating_sub(since);
-        self.link.round_trip = self.link.connect_time.map_or(connect_time, |previous| previous.min(connect_time));
-        self.link.connect_time = Some(connect_time);
-        self.link.connect_timeouts = 0;
-        self.link.phase = Phase::Handshake { deadline: now + self.handshake_timeout() };
+        let Phase::Connecting { since, .. } = self.link.phase else { return };
+        self.link.connect_time = now.saturating_sub(since);
+        self.link.phase = Phase::Handshake { since: now, deadline: now + self.handshake_timeout() };
         self.link.bandwidth.begin(now);
         self.control.clear();
         self.control.extend_from_slice(&CLIENT_MAGIC);
@@ -260,18 +261,72 @@ impl ClientSession {
 
     fn connect_timeout(&self) -> Duration {
         let usual = self.settings.connect_timeout * if self.settings.uses_tls() { 2 } else { 1 };
-        // After two rounds of timeouts, one attempt finds out whether the link is slow. The others stay short, so that the
-        // end of a partition is noticed as soon.
-        let attempts = 2 * self.link.servers.count();
-        let is_patient = self.link.connect_timeouts % (attempts + 1) == attempts;
-        let longest = usual * CONNECT_TIMEOUT_FACTOR_MAX;
-        if is_patient { longest } else { (self.link.connect_time.unwrap_or_default() * 3 / 2).clamp(usual, longest) }
+        usual.max(self.round_timeout(self.link.connect_time))
     }
 
     fn handshake_timeout(&self) -> Duration {
-        let for_link =
-            (self.link.round_trip * HANDSHAKE_ROUND_TRIPS).min(self.connect_timeout() * CONNECT_TIMEOUT_FACTOR_MAX);
-        for_link.max(self.settings.connect_timeout * self.link.login.timeout_factor())
+        let usual = self.settings.connect_timeout * self.link.login.timeout_factor();
+        usual.max(self.round_timeout(self.link.handshake_time))
+    }
+
+    /// The time for a step that last `took` this long. After a rejection, a timeout counts towards giving up, so it must allow
+    /// for the link.
+    fn round_timeout(&self, took: Duration) -> Duration {
+        match self.link.servers.is_in_round() {
+            true => (took * 2).min(self.settings.connect_timeout * ROUND_TIMEOUT_FACTOR_MAX),
+            false => Duration::ZERO,
+        }
+    }
+
+    /// Moves on to the next server, and lets the current attempt continue in the background.
+    fn move_to_background(&mut self, now: Duration, step: Step, since: Duration, cause: String) {
+        let (id, oldest) = self.link.background.add(self.link.servers.address().to_owned(), step, since);
+        self.outputs.extend(oldest.map(Output::Cancel));
+        self.outputs.push_back(Output::MoveToBackground(id));
+        self.next_server(now, cause);
+    }
+
+    /// Handles an attempt in the background that has its result. It replaces the current attempt if it has got further.
+    pub fn attempt_ready(&mut self, now: Duration, id: AttemptId) {
+        self.link.background.mark_ready(id);
+        let ready = match self.link.phase {
+            Phase::Up { .. } | Phase::Closed => None,
+            // Only this phase is sure to have the credentials for another `Hello`.
+            Phase::Connecting { .. } => {
+                let background = &mut self.link.background;
+                background.take_ready(Step::Handshake).or_else(|| background.take_ready(Step::Connect))
+            }
+            _ => self.link.background.take_ready(Step::Handshake),
+        };
+        if let Some(attempt) = ready {
+            self.outputs.push_back(Output::Disconnect);
+            self.resume_attempt(now, attempt);
+        }
+    }
+
+    /// Handles an attempt in the background that has failed.
+    pub fn attempt_failed(&mut self, id: AttemptId) {
+        self.link.background.remove(id);
+    }
+
+    fn resume_attempt(&mut self, now: Duration, Attempt { id, address, step, since, .. }: Attempt) {
+        self.link.servers.return_to(&address);
+        self.link.phase = match step {
+            Step::Connect => Phase::Connecting { since, deadline: now + self.connect_timeout() },
+            Step::Handshake => Phase::Handshake { since, deadline: now + self.handshake_timeout() },
+        };
+        self.link.bandwidth.begin(now);
+        self.control.clear();
+        self.outputs.push_back(Output::Resume(id));
+    }
+
+    /// Starts an attempt, unless a connection has opened in the background.
+    fn start_attempt(&mut self, now: Duration) {
+        if let Some(attempt) = self.link.background.take_ready(Step::Connect) {
+            return self.resume_attempt(now, attempt);
+        }
+        self.link.phase = Phase::Connecting { since: now, deadline: now + self.connect_timeout() };
+        self.outputs.push_back(Output::Connect { address: self.link.servers.address().to_owned() });
     }
 
     /// Handles the result of [`Output::FetchToken`].
@@ -383,6 +438,7 @@ impl ClientSession {
             }
             self.link.servers.accepted();
         }
+        self.outputs.extend(self.link.background.take_all().map(Output::Cancel));
         self.link.servers.learn(&server, servers);
         self.link.login.on_welcome();
         if let Some(preferred) = self.settings.preferred_server.clone().filter(|_| !self.link.preferred_chosen) {
@@ -420,7 +476,7 @@ impl ClientSession {
         self.link.phase = Phase::Up { since: now, server };
         self.link.last_sent = now;
         self.link.last_activity = now;
-        self.link.heartbeat = Heartbeat::new(now);
+        self.link.heartbeat = Heartbeat::new(now, self.link.handshake_time);
         self.link.ping = None;
         self.resend_all();
         Ok(())
@@ -486,23 +542,22 @@ impl ClientSession {
                 self.outputs.push_back(Output::Disconnect);
                 self.token_fetched(now, Err(format!("no token within {:?}", self.settings.timeout)));
             }
-            Phase::Waiting { at } if at <= now => {
-                self.link.phase = Phase::Connecting { since: now, deadline: now + self.connect_timeout() };
-                self.outputs.push_back(Output::Connect { address: self.link.servers.address().to_owned() });
+            Phase::Waiting { at } if at <= now => self.start_attempt(now),
+            Phase::Connecting { since, deadline } if deadline <= now => {
+                let cause = format!("connect timed out after {:?}", self.connect_timeout());
+                self.move_to_background(now, Step::Connect, since, cause);
             }
-            Phase::Connecting { deadline, .. } if deadline <= now => {
-                self.drop_link(now, format!("connect timed out after {:?}", self.connect_timeout()));
-                self.link.connect_timeouts = self.link.connect_timeouts.wrapping_add(1);
-            }
-            Phase::Handshake { deadline } if deadline <= now => {
-                self.drop_link(now, format!("handshake timed out after {:?}", self.handshake_timeout()));
+            Phase::Handshake { since, deadline } if deadline <= now => {
+                let cause = format!("handshake timed out after {:?}", self.handshake_timeout());
+                self.move_to_background(now, Step::Handshake, since, cause);
                 self.link.login.on_timeout();
             }
             Phase::Up { .. } if self.link.ping_due(&self.settings) <= now => {
                 let interval = self.settings.heartbeat_timeout / INTERVALS;
                 if self.link.heartbeat.on_ping_due(now, interval, self.link.bandwidth.clear_at()) {
                     self.link.bandwidth.on_timeout(self.producers.pending);
-                    return self.drop_link(now, format!("no response for {:?}", self.settings.heartbeat_timeout));
+                    let timeout = self.settings.heartbeat_timeout.max(self.link.heartbeat.timeout(interval));
+                    return self.drop_link(now, format!("no response for {timeout:?}"));
                 }
                 self.link.pings += 1;
                 self.link.ping = Some(self.link.pings);

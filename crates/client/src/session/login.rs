@@ -54,7 +54,7 @@ impl Login {
         if self.is_fetched { self.credentials.take() } else { self.credentials.clone() }
     }
 
-    /// The handshake's timeout, in connect timeouts. It grows, because abandoning a login only adds to the servers' work.
+    /// The handshake's timeout, in connect timeouts. It grows, because each further login adds to the servers' work.
     pub(super) fn timeout_factor(&self) -> u32 {
         let initial = match &self.credentials {
             Some(Credentials::Password { .. }) => PASSWORD_TIMEOUT_FACTOR,

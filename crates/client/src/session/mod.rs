@@ -7,6 +7,7 @@
 //! sends have sequence numbers, requests have request ids, and acks and confirmations are monotonic.
 
 mod acks;
+mod background;
 mod bandwidth;
 mod byte_queue;
 mod consumers;
@@ -43,6 +44,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use slab::Slab;
 
+pub use self::background::AttemptId;
 use self::consumers::Consumers;
 pub use self::inbox::Next;
 use self::jobs::Jobs;
@@ -82,6 +84,14 @@ pub enum Output {
     Connect { address: String },
     /// Close the connection or cancel the attempt, without calling [`ClientSession::disconnected`].
     Disconnect,
+    /// Let the current attempt continue in the background, without reporting it as the current one. Call
+    /// [`ClientSession::attempt_ready`] when its connection has opened or, if that is open already, when the server has answered.
+    /// Call [`ClientSession::attempt_failed`] after an I/O error.
+    MoveToBackground(AttemptId),
+    /// Make this attempt the current one again, and report its result.
+    Resume(AttemptId),
+    /// End this attempt in the background.
+    Cancel(AttemptId),
     /// The connected server has changed.
     Attached(Option<ServerAddress>),
     /// A request has completed.

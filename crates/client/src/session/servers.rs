@@ -277,6 +277,21 @@ impl Servers {
         }
     }
 
+    /// Makes `address` the current one again, because an earlier attempt at it has progressed.
+    pub(super) fn return_to(&mut self, address: &str) {
+        let route = self.candidates.iter().enumerate().find_map(|(index, candidate)| {
+            Some((index, (0..=candidate.alternates.len()).find(|turn| candidate.address_at(*turn) == address)?))
+        });
+        if let Some(route) = route {
+            self.select(route);
+        }
+    }
+
+    /// Whether a server has failed the client permanently, so that the client ends unless another one accepts it.
+    pub(super) fn is_in_round(&self) -> bool {
+        self.round.is_some()
+    }
+
     /// Called after a stable connection: resets the backoff and trusts that server's list.
     pub(super) fn settled(&mut self) {
         self.attempts = 0;

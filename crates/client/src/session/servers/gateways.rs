@@ -125,7 +125,7 @@ impl Servers {
         self.select((next.unwrap_or(0), 0));
     }
 
-    fn select(&mut self, (index, turn): Route) {
+    pub(super) fn select(&mut self, (index, turn): Route) {
         self.current = index;
         self.answered = false;
         self.candidates[index].turn = turn;

@@ -67,9 +67,9 @@ fn every_connection_failure_moves_to_the_next_server() {
     harness.session.disconnected(harness.now, "refused");
     assert_eq!(harness.next_address(), "c:1");
     harness.advance(ms(499));
-    assert!(harness.take_outputs().iter().all(|o| !matches!(o, Output::Disconnect)));
+    assert!(harness.take_outputs().iter().all(|o| !matches!(o, Output::MoveToBackground(_))));
     harness.advance(ms(1));
-    assert!(harness.take_outputs().iter().any(|o| matches!(o, Output::Disconnect)), "connect timeout");
+    assert!(harness.take_outputs().iter().any(|o| matches!(o, Output::MoveToBackground(_))), "connect timeout");
     assert_eq!(harness.next_address(), "a:1");
     harness.session.connected(harness.now);
     harness.advance(ms(500));
@@ -251,29 +251,120 @@ fn keepalives_of_a_server_that_pauses_reading_prevent_a_failover() {
     assert_eq!(failover_time(&mut harness, ms(300), |harness| harness.reply(&Reply::Pong(0))), None);
 }
 
-#[test]
-fn one_attempt_after_two_rounds_of_timeouts_allows_for_a_slow_link() {
-    let mut harness = Harness::new(ClientSettings { timeout: ms(300_000), ..settings() });
-    let starts = [(); 9].map(|()| {
-        harness.next_address();
-        harness.now
-    });
-    let long = Vec::from_iter((0..8).filter(|n| starts[n + 1] - starts[*n] >= ms(1000)));
-    assert_eq!(long, [6]);
+/// A cluster whose servers all take the same time for each step of an attempt.
+struct Distance {
+    connect: Duration,
+    handshake: Duration,
+}
+
+impl Distance {
+    /// Plays the driver until the session is up or has ended. `answer` gives the reply to a `Hello` at an address.
+    fn connect(&self, harness: &mut Harness, answer: impl Fn(&str) -> Reply) {
+        // An attempt is its address, whether it has sent its `Hello`, and when its step ends.
+        let mut current: Option<(String, bool, Duration)> = None;
+        let mut background = std::collections::BTreeMap::new();
+        while !harness.session.link.is_up() && harness.session.ended.is_none() {
+            assert!(harness.now < ms(60_000), "the session does not connect");
+            for output in harness.take_outputs() {
+                match output {
+                    Output::Connect { address } => current = Some((address, false, harness.now + self.connect)),
+                    Output::Disconnect => current = None,
+                    Output::MoveToBackground(id) => drop(background.insert(id, current.take().unwrap())),
+                    Output::Resume(id) => current = background.remove(&id),
+                    Output::Cancel(id) => drop(background.remove(&id)),
+                    _ => {}
+                }
+            }
+            assert!(background.len() <= 6);
+            match current.take_if(|(.., at)| *at <= harness.now) {
+                Some((address, false, _)) => {
+                    harness.session.connected(harness.now);
+                    current = Some((address, true, harness.now + self.handshake));
+                }
+                Some((address, true, _)) => harness.reply(&answer(&address)),
+                None => {
+                    let ready = background.iter().filter(|(_, (.., at))| *at <= harness.now);
+                    ready.for_each(|(id, _)| harness.session.attempt_ready(harness.now, *id));
+                    harness.advance(ms(10));
+                }
+            }
+        }
+    }
+}
+
+fn welcome_at(at: &str) -> Reply {
+    Reply::Welcome {
+        versions: restante_proto::CLIENT_VERSIONS,
+        cluster: Some(ClusterId(7)),
+        server: name(&at[..1]),
+        servers: vec![address("a"), address("b"), address("c")],
+    }
 }
 
 #[test]
-fn handshake_timeout_grows_only_after_two_slow_connects_in_a_row() {
-    let mut harness = Harness::new(ClientSettings { timeout: ms(300_000), ..settings() });
+fn slow_link_costs_no_more_than_its_round_trips() {
+    // A proxy nearby accepts the connection at once, and TLS takes a second round trip.
+    for connect in [0, 1500, 3000] {
+        for servers in [&["a:1"][..], &["a:1", "b:1", "c:1"]] {
+            let mut harness = Harness::new(ClientSettings::new(servers.iter().copied()));
+            Distance { connect: ms(connect), handshake: ms(1500) }.connect(&mut harness, welcome_at);
+            assert_eq!(harness.session.link.server(), Some(&address("a")));
+            assert!(harness.now <= ms(connect + 1600), "{:?} with a connect of {connect} ms", harness.now);
+        }
+    }
+}
+
+#[test]
+fn slow_link_reaches_the_preferred_server() {
+    let mut harness = Harness::new(ClientSettings { preferred_server: Some(name("c")), ..settings() });
+    Distance { connect: ms(1500), handshake: ms(1500) }.connect(&mut harness, welcome_at);
+    assert_eq!(harness.session.link.server(), Some(&address("c")));
+}
+
+#[test]
+fn rejection_over_a_slow_link_ends_the_client_only_if_no_server_accepts_it() {
+    for accepting in ["c:1", "none"] {
+        let error_code = ErrorCode::Unauthenticated(auth::AuthFailure::UnknownToken);
+        let rejection = Reply::Rejected { request_id: None, error_code };
+        let mut harness = Harness::new(settings());
+        let answer = |at: &str| if at == accepting { welcome_at(at) } else { rejection.clone() };
+        Distance { connect: ms(1500), handshake: ms(1500) }.connect(&mut harness, answer);
+        assert_eq!(matches!(harness.session.ended, Some(Error::Unauthenticated { .. })), accepting == "none");
+    }
+}
+
+#[test]
+fn heartbeat_timeout_follows_the_round_trip_and_not_one_slow_handshake() {
+    for (round_trip, failover_max) in [(1500, 4000), (0, 1400)] {
+        let mut harness = Harness::new(settings());
+        Distance { connect: ms(0), handshake: ms(1500) }.connect(&mut harness, welcome_at);
+        let mut pings = Vec::new();
+        let mut pongs = 0;
+        for _ in 0..300 {
+            harness.advance(ms(10));
+            pings.extend(harness.sent().contains(&Sent::Ping).then_some(harness.now));
+            if pings.get(pongs).is_some_and(|at| *at + ms(round_trip) <= harness.now) {
+                pongs += 1;
+                harness.reply(&Reply::Pong(pongs as u64));
+            }
+        }
+        assert!(harness.session.link.is_up());
+        let took = failover_time(&mut harness, ms(10), |_| {});
+        assert!(took.is_some_and(|took| took <= ms(failover_max)), "{took:?} at a round trip of {round_trip} ms");
+    }
+}
+
+#[test]
+fn slow_attempts_do_not_slow_the_next_failover() {
+    let mut harness = Harness::new(settings());
+    Distance { connect: ms(1500), handshake: ms(1500) }.connect(&mut harness, welcome_at);
+    harness.session.disconnected(harness.now, "gone");
+    let began = harness.now;
     harness.next_address();
-    let waited_long = [10, 400, 10, 400, 400].map(|connect_time| {
-        harness.advance(ms(connect_time));
-        let connected_at = harness.now;
-        harness.session.connected(connected_at);
-        harness.next_address();
-        harness.now - connected_at > ms(1000)
-    });
-    assert_eq!(waited_long, [false, false, false, false, true]);
+    harness.next_address();
+    harness.session.connected(harness.now);
+    harness.next_address();
+    assert!(harness.now - began < ms(1100), "a silent connect and a silent handshake took {:?}", harness.now - began);
 }
 
 #[test]
