@@ -185,11 +185,13 @@ impl Plan {
 
     /// The highest feature level that a process of `server` supports if it starts at the time `now`.
     pub fn max_feature_level(&self, server: &str, now: Duration) -> FeatureLevel {
-        let is_old = self.faults.iter().any(|it| {
-            matches!(&it.fault, Fault::Host(HostFault::OldRelease(name)) if name == server)
-                && (Duration::from(it.at)..it.end().min(self.duration).into()).contains(&now)
+        let current =
+            self.faults.iter().filter(|it| (Duration::from(it.at)..it.end().min(self.duration).into()).contains(&now));
+        let levels = current.filter_map(|it| match &it.fault {
+            Fault::Host(HostFault::OldRelease(name, level)) if name == server => Some(*level),
+            _ => None,
         });
-        if is_old { FeatureLevel(FeatureLevel::SUPPORTED.0 - 1) } else { FeatureLevel::SUPPORTED }
+        levels.min().unwrap_or(FeatureLevel::SUPPORTED)
     }
 
     /// The smallest number of voters that the initial servers can have. Any of them may become a voter, so a fault of

@@ -105,7 +105,7 @@ fn what_only_one_side_knows_is_rejected_on_an_open_connection() {
     }
 
     raw.command(&Operation::TakeDigest.command(8), &[]);
-    let error_code = ErrorCode::Version { supported: VersionRange { min: 14, max: 14 }, requested: versions };
+    let error_code = ErrorCode::Version { supported: VersionRange { min: 14, ..CLIENT_VERSIONS }, requested: versions };
     assert_eq!(next_reply(&mut raw), Reply::Rejected { request_id: Some(8), error_code });
 
     raw.request(&Request::Cluster { request_id: 9, digest: false });

@@ -90,7 +90,7 @@ impl Build {
 /// An operation that no release before the newest knows, if that has added one.
 fn newest_operation() -> Option<Operation> {
     match Release::NEWEST {
-        Release::V0_2 => None,
+        Release::V0_2 | Release::V0_4 => None,
         Release::V0_3 => Some(Operation::TakeDigest),
     }
 }

@@ -116,9 +116,10 @@ impl Run {
             has_many_flows: dice.one_in(4),
             steps,
         };
-        // The model does not have the budgets of the previous release.
+        // The model does not have the budgets of 0.2.
         let is_upgraded = budget.is_none() && dice.one_in(3);
-        run.bootstrap(if is_upgraded { Release::V0_2.feature_level() } else { FeatureLevel::SUPPORTED });
+        let first_release = if is_upgraded { dice.pick(&[Release::V0_2, Release::V0_3]) } else { Release::NEWEST };
+        run.bootstrap(first_release.feature_level());
         for actor in [0, 1].map(|id| Actor { namespace: NamespaceId(id), subject: None }) {
             let users = Draw { dice, model: &run.model, actor: &actor }.first_users();
             run.operate(dice, &actor, users);
@@ -166,7 +167,7 @@ impl Run {
         self.operate(dice, &actor, opening);
     }
 
-    /// Raises the feature level once the previous release has stored, leased, acked and dead-lettered some jobs.
+    /// Raises the feature level once an earlier release has stored, leased, acked and dead-lettered some jobs.
     fn upgrade_with_jobs(&mut self, dice: &Dice) {
         let actor = draw::logged_in(dice, &self.model, &self.actors[..1]);
         for _ in 0..40 {

@@ -143,3 +143,22 @@ pub mod v0_3 {
         super::deserialize(Release::V0_3, from)
     }
 }
+
+/// A field that 0.4 has added: `#[serde(default, with = "v0_4")]`.
+///
+/// The default value must mean what 0.3 did without the field. With any other, a command or a request needs 0.4, and a record
+/// can be stored only at its feature level. In a reply or a frame for an older peer, the field is left out. JSON always has it.
+#[expect(clippy::missing_errors_doc, reason = "only serde's derive calls these")]
+pub mod v0_4 {
+    use super::{Deserialize, Deserializer, Release, Serialize, Serializer};
+
+    /// Encodes the field, if the layout has it.
+    pub fn serialize<T: Serialize + Default + PartialEq, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
+        super::serialize(Release::V0_4, value, to)
+    }
+
+    /// Decodes the field, if the layout has it.
+    pub fn deserialize<'de, T: Deserialize<'de> + Default, D: Deserializer<'de>>(from: D) -> Result<T, D::Error> {
+        super::deserialize(Release::V0_4, from)
+    }
+}

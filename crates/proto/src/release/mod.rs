@@ -4,7 +4,7 @@
 //! 0.2 therefore names its [`Release`], and with that its feature level and protocol versions:
 //!
 //! * A new **variant** is appended to its enum, and listed in [`Release::of_variant`].
-//! * A new **field** has the attribute of its release, such as `#[serde(default, with = "v0_3")]`. See [`v0_3`].
+//! * A new **field** has the attribute of its release, such as `#[serde(default, with = "v0_4")]`. See [`v0_4`].
 //!
 //! Nothing can be added to a published release. "Starting a release's formats" in `CONTRIBUTING.md` says how to add the next.
 //!
@@ -21,7 +21,7 @@ mod layout;
 use serde::Serialize;
 
 pub(crate) use self::layout::{invalid, is_newer, put_for, split_marker};
-pub use self::layout::{v0_3, with_layout};
+pub use self::layout::{v0_3, v0_4, with_layout};
 use crate::types::ErrorCode;
 use crate::wire::version::{CLIENT_VERSIONS, FeatureLevel, VersionRange};
 
@@ -33,13 +33,15 @@ pub enum Release {
     V0_2,
     /// Adds the effect hash, and digests at one index.
     V0_3,
+    /// The release in development.
+    V0_4,
 }
 
 impl Release {
     /// The release of this build.
-    pub const NEWEST: Self = Self::V0_3;
+    pub const NEWEST: Self = Self::V0_4;
     /// All releases, oldest first.
-    pub const ALL: [Self; 2] = [Self::V0_2, Self::V0_3];
+    pub const ALL: [Self; 3] = [Self::V0_2, Self::V0_3, Self::V0_4];
 
     /// The release that added a variant, by the names that serde has for the enum and the variant.
     #[inline]
@@ -71,6 +73,7 @@ impl Release {
         match self {
             Self::V0_2 => "V0_2",
             Self::V0_3 => "V0_3",
+            Self::V0_4 => "V0_4",
         }
     }
 
@@ -98,6 +101,7 @@ impl Release {
         match self {
             Self::V0_2 => FeatureLevel::INITIAL,
             Self::V0_3 => FeatureLevel::V0_3,
+            Self::V0_4 => FeatureLevel::V0_4,
         }
     }
 

@@ -37,10 +37,12 @@ fn encode_for(reader: Release, value: &impl Serialize) -> Vec<u8> {
 fn newest_release_has_the_versions_of_this_build() {
     assert_eq!(Release::ALL.last(), Some(&Release::NEWEST));
     assert_eq!(Release::at_level(FeatureLevel::SESSIONS), Release::V0_2);
+    assert_eq!(Release::at_level(FeatureLevel::V0_3), Release::V0_3);
     assert_eq!(Release::at_level(FeatureLevel::SUPPORTED), Release::NEWEST);
     assert_eq!(Release::of_client_protocol(OLD_CLIENT), Release::V0_2);
     assert_eq!(Release::of_client_protocol(VersionRange { min: 13, max: 99 }), Release::NEWEST);
     assert_eq!(Release::of_peer_protocol(VersionRange { min: 14, max: 14 }), Release::V0_2);
+    assert_eq!(Release::of_peer_protocol(VersionRange { min: 14, max: 15 }), Release::V0_3);
     assert_eq!(Release::of_peer_protocol(PEER_VERSIONS), Release::NEWEST);
 }
 
@@ -56,6 +58,16 @@ fn added_field_changes_the_encoding_only_when_it_is_used() {
     assert_eq!(frame::decode(&grown), Ok((pair(Some(9)), &[][..])));
     assert_eq!(encode_for(Release::V0_2, &pair(Some(9))), old, "an older reader gets the fields that it knows");
     assert_eq!(frame::decode(&old), Ok((pair(None), &[][..])), "the layout ends with the call");
+}
+
+#[test]
+fn each_reader_gets_the_fields_of_its_release() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Twice(u8, #[serde(default, with = "v0_3")] u8, #[serde(default, with = "v0_4")] u8);
+    assert_eq!([Twice(1, 0, 0), Twice(1, 2, 0), Twice(1, 0, 3)].map(|it| Release::of(&it)), Release::ALL);
+    let read_by = |reader| frame::decode::<Twice>(&encode_for(reader, &Twice(1, 2, 3))).expect("a value").0;
+    assert_eq!(Release::ALL.map(read_by), [Twice(1, 0, 0), Twice(1, 2, 0), Twice(1, 2, 3)]);
+    assert_eq!(encode_for(Release::V0_3, &Twice(1, 2, 3)), [0xff, 0, 1, 1, 2]);
 }
 
 #[test]
@@ -87,7 +99,8 @@ fn old_client_gets_an_error_in_place_of_a_new_answer() {
     let new = reply(Outcome::DigestTaken { index: 9 });
     assert_eq!(mismatch::replace_reply(&reply(Outcome::Done), OLD_CLIENT), None);
     assert_eq!(mismatch::replace_reply(&new, CLIENT_VERSIONS), None);
-    let error_code = ErrorCode::Version { supported: VersionRange { min: 14, max: 14 }, requested: OLD_CLIENT };
+    let error_code =
+        ErrorCode::Version { supported: VersionRange { min: 14, ..CLIENT_VERSIONS }, requested: OLD_CLIENT };
     assert_eq!(mismatch::replace_reply(&new, OLD_CLIENT), Some(Reply::Rejected { request_id: Some(7), error_code }));
 }
 

@@ -55,6 +55,8 @@ impl FeatureLevel {
     pub const SESSIONS: Self = Self(2);
     /// Adds all that [`Release::V0_3`] changes.
     pub const V0_3: Self = Self(3);
+    /// Adds all that [`Release::V0_4`] changes.
+    pub const V0_4: Self = Self(4);
     /// The highest level that this build supports.
     pub const SUPPORTED: Self = Release::NEWEST.feature_level();
 }

@@ -1,5 +1,7 @@
 //! Process and machine faults.
 
+use restante_proto::FeatureLevel;
+
 use super::syntax::family;
 
 family! {
@@ -18,8 +20,8 @@ family! {
         /// The machine loses power as soon as any server receives a snapshot, truncates its log or changes the membership.
         /// If none of these happens in the interval, there is no effect. `leader` is resolved when the fault triggers.
         "ambush" => Ambush(host: String),
-        /// A process that starts in the interval supports only the feature level of the previous release. The fault does not
+        /// A process that starts in the interval supports only the feature levels up to this one. The fault does not
         /// restart the server, so an upgrade or a rollback also needs one that does. It cannot name `leader`.
-        "old-release" => OldRelease(host: String),
+        "old-release" => OldRelease(host: String, level: FeatureLevel),
     }
 }

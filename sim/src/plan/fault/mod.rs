@@ -113,7 +113,7 @@ impl Fault {
     }
 
     pub(super) fn parse(kind: &str, args: &str) -> Result<Self, String> {
-        if (kind, args) == ("old-release", LEADER) {
+        if kind == "old-release" && args.split_whitespace().next() == Some(LEADER) {
             return Err("`old-release` needs the name of a server".to_owned());
         }
         let kinds = [

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use restante_proto::FeatureLevel;
 use restante_proto::monitoring::cluster::VoterCount;
 
 use super::super::Millis;
@@ -50,6 +51,14 @@ arguments! {
     Rate: "5%", str::parse;
     u64: "NUMBER", number;
     VoterCount: "COUNT", str::parse;
+    FeatureLevel: "LEVEL", old_level;
+}
+
+/// Parses the feature level of an earlier release.
+fn old_level(text: &str) -> Result<FeatureLevel, String> {
+    let levels = FeatureLevel::SESSIONS..FeatureLevel::SUPPORTED;
+    let level = text.parse().ok().map(FeatureLevel).filter(|level| levels.contains(level));
+    level.ok_or_else(|| format!("invalid level {text:?}: expected {} to {}", levels.start, levels.end.0 - 1))
 }
 
 /// Gives each variant of some enums its word.

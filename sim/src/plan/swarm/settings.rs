@@ -102,9 +102,13 @@ pub(super) fn limits(plan: &mut Plan, rng: &mut SeededRng) {
     vary(rng, &mut mix.socket_buffer, 0.4, &[buffer, buffer * 4, buffer * 16]);
 }
 
-/// Makes work span entries. The model has only the newest rules for that, so no server may be of the old release.
+/// Makes work span entries. The model does not have the rules of 0.2 for that, so no server may be at its level.
 pub(super) fn work_limit(plan: &mut Plan, rng: &mut SeededRng) {
-    if !plan.faults.iter().any(|it| matches!(it.fault, Fault::Host(HostFault::OldRelease(_)))) {
+    if !plan
+        .faults
+        .iter()
+        .any(|it| matches!(it.fault, Fault::Host(HostFault::OldRelease(_, restante_proto::FeatureLevel::SESSIONS))))
+    {
         plan.mix.work_limit = pick(rng, &[1, 1, 1, 2, 3, 8]);
         vary(rng, &mut plan.mix.fanout_limit, 0.3, &[16, 64]);
     }

@@ -2,6 +2,7 @@
 
 use rand::RngExt;
 use rand::seq::SliceRandom;
+use restante_proto::FeatureLevel;
 
 use super::faults::{partial_failure, victim};
 use super::pick;
@@ -71,7 +72,7 @@ pub(super) fn damaged_cold_reads(plan: &mut Plan, rng: &mut SeededRng) {
     }
 }
 
-/// Starts the cluster on the previous release, and upgrades its servers one by one. Some are rolled back for a while, before
+/// Starts the cluster at the level of 0.2 or 0.3, and upgrades its servers one by one. Some are rolled back for a while, before
 /// or after the feature level has risen.
 pub(super) fn upgrade(plan: &mut Plan, rng: &mut SeededRng) {
     let mut servers = plan.server_hosts();
@@ -80,15 +81,16 @@ pub(super) fn upgrade(plan: &mut Plan, rng: &mut SeededRng) {
         let fault = pick(rng, &[HostFault::Stop, HostFault::Stop, HostFault::Bounce, HostFault::Crash]);
         plan.schedule(at, rng.random_range(10..=300), fault(server.clone()));
     };
+    let level = pick(rng, &[FeatureLevel::SESSIONS, FeatureLevel::V0_3]);
     // A large cluster has been upgraded in part already.
     for server in servers.iter().take(rng.random_range(1..=5)) {
         let upgraded = rng.random_range(1000..=6000);
-        plan.schedule(0, upgraded, HostFault::OldRelease(server.clone()));
+        plan.schedule(0, upgraded, HostFault::OldRelease(server.clone(), level));
         restart(plan, rng, upgraded, server);
         if rng.random_bool(0.25) {
             let at = upgraded + rng.random_range(400..=1500);
             let lasts = rng.random_range(500..=1500);
-            plan.schedule(at, lasts, HostFault::OldRelease(server.clone()));
+            plan.schedule(at, lasts, HostFault::OldRelease(server.clone(), level));
             restart(plan, rng, at, server);
             restart(plan, rng, at + lasts, server);
         }

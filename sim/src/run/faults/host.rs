@@ -50,7 +50,7 @@ impl Runner<'_> {
             // `trigger_ambush` turns an ambush into a crash.
             (HostFault::Ambush(_), _) => {}
             // A server looks this up in the plan when it starts.
-            (HostFault::OldRelease(_), _) => {}
+            (HostFault::OldRelease(..), _) => {}
         }
     }
 

@@ -53,7 +53,7 @@ fn operation_that_the_server_does_not_know_fails_without_being_sent() {
         Output::Response { token, result: Err(Error::Rejected(error_code)) } => Some((token, error_code)),
         _ => None,
     }));
-    let requested = restante_proto::VersionRange { min: 14, max: 14 };
+    let requested = restante_proto::VersionRange { min: 14, ..restante_proto::CLIENT_VERSIONS };
     assert_eq!(failures, [(1, ErrorCode::Version { supported, requested })]);
     assert!(harness.session.link.is_up());
 }
