@@ -194,6 +194,24 @@ tests:
         eval_time: 21m
         exp_samples: []
 
+  - name: A short-lived certificate raises RestanteCertificateExpiring only when it is overdue, and then RestanteCertificateExpired
+    interval: 1m
+    input_series:
+      - { series: 'restante_tls_certificate_expiry_timestamp_seconds{job="restante", instance="a", role="server"}', values: 3600+0x70 }
+      - { series: 'restante_tls_certificate_expiring{job="restante", instance="a", role="server"}', values: 0+0x44 1+0x25 }
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname=~"RestanteCertificate.*", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteCertificateExpiring", alertstate="firing"})
+        eval_time: 57m
+        exp_samples:
+          - { labels: '{job="restante", instance="a", role="server", severity="warning"}', value: 1 }
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteCertificateExpired", alertstate="firing"})
+        eval_time: 61m
+        exp_samples:
+          - { labels: '{job="restante", instance="a", role="server", severity="critical"}', value: 1 }
+
   - name: RestanteStateDiverged and RestanteStateDisputed fire at once
     interval: 1m
     input_series:
@@ -250,6 +268,20 @@ tests:
         eval_time: 40m
         exp_samples:
           - { labels: '{job="restante", instance="a", severity="warning"}', value: 1 }
+
+  - name: RestanteDiskLow fires until the disk is full
+    interval: 1m
+    input_series:
+      - { series: 'restante_disk_low{job="restante", instance="a"}', values: 1+0x20 }
+      - { series: 'restante_disk_condition{job="restante", instance="a", condition="full"}', values: 0+0x9 1+0x10 }
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteDiskLow", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{job="restante", instance="a", severity="warning"}', value: 1 }
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteDiskLow", alertstate="firing"})
+        eval_time: 11m
+        exp_samples: []
 
   - name: RestanteDiskFull fires until space is freed
     interval: 1m

@@ -114,14 +114,25 @@ groups:
           description: The clock of {{ $labels.server }} differs from that of {{ $labels.job }} by {{ $value | humanizeDuration }}.
           runbook_url: docs/how-to/respond-to-alerts.md#restanteclockskew
 
+      # A short-lived certificate is always within 21 days of its end, so the server says whether its renewal is overdue.
       - alert: RestanteCertificateExpiring
-        expr: min by (job, instance, role) (restante_tls_certificate_expiry_timestamp_seconds{job=~"restante.*"}) - time() < 21 * 86400
+        expr: |
+          min by (job, instance, role) (restante_tls_certificate_expiry_timestamp_seconds{job=~"restante.*"}) - time() < 21 * 86400 > 0
+          unless on (job, instance, role) restante_tls_certificate_expiring{job=~"restante.*"} == 0
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: A certificate expires soon
           description: The {{ $labels.role }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
           runbook_url: docs/how-to/respond-to-alerts.md#restantecertificateexpiring
+
+      - alert: RestanteCertificateExpired
+        expr: min by (job, instance, role) (restante_tls_certificate_expiry_timestamp_seconds{job=~"restante.*"}) - time() <= 0
+        labels: { severity: critical }
+        annotations:
+          summary: A certificate has expired
+          description: The {{ $labels.role }} certificate of {{ $labels.instance }} has expired, so new connections fail.
+          runbook_url: docs/how-to/respond-to-alerts.md#restantecertificateexpired
 
       - alert: RestanteStateDiverged
         expr: max by (job, instance) (restante_state_diverged{job=~"restante.*"}) == 1
@@ -163,6 +174,17 @@ groups:
           summary: A disk is filling up
           description: At the rate of the last hour, the disk of {{ $labels.instance }} is full within six hours.
           runbook_url: docs/how-to/respond-to-alerts.md#restantediskfilling
+
+      - alert: RestanteDiskLow
+        expr: |
+          restante_disk_low{job=~"restante.*"} == 1
+          unless on (job, instance) restante_disk_condition{job=~"restante.*", condition="full"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A disk is nearly full
+          description: The free space of {{ $labels.instance }} is close to the reserve, below which it rejects sends.
+          runbook_url: docs/how-to/respond-to-alerts.md#restantedisklow
 
       - alert: RestanteDiskFull
         expr: restante_disk_condition{job=~"restante.*", condition="full"} == 1

@@ -7,9 +7,10 @@ use std::time::Duration;
 use clap::Args;
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
-use hyper::header::{CONNECTION, HOST};
+use hyper::header::{CONNECTION, HOST, USER_AGENT};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use restante_proto::Timestamp;
 use restante_runtime as runtime;
 use restante_runtime::tls::{self, TlsError};
 use restante_runtime::{Network as _, RealNetwork};
@@ -25,7 +26,8 @@ const ANSWER_BYTES_MAX: usize = 64 << 10;
 ///
 /// It is meant for container health checks and scripts, and needs no credentials. It finds the server from the same
 /// flags, variables and config file as `restante serve`, or else from what the server recorded in its data directory.
-/// It detects TLS, and does not verify the certificate, because it sends no secret.
+/// It detects TLS, and does not verify the certificate, because it sends no secret. An expired certificate is unhealthy,
+/// though, except with --live.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -73,7 +75,7 @@ impl Health {
         let asking = async {
             // A server answers plain text on a TLS port, and the reverse, with status 400.
             match get(&address, &path, uses_tls).await {
-                Ok((StatusCode::BAD_REQUEST, _)) if !uses_tls => get(&address, &path, true).await,
+                Ok(Answer { status: StatusCode::BAD_REQUEST, .. }) if !uses_tls => get(&address, &path, true).await,
                 Err(error) if matches!(TlsError::of(&error), Some(TlsError::NotTls)) => {
                     get(&address, &path, false).await
                 }
@@ -81,9 +83,17 @@ impl Health {
             }
         };
         let problem = match runtime::timeout(timeout, asking).await {
-            Ok(Ok((StatusCode::OK, text))) => return Ok(text),
-            Ok(Ok((StatusCode::SERVICE_UNAVAILABLE, text))) => text,
-            Ok(Ok((status, _))) => format!("{path} answered {status}"),
+            // Clients cannot connect, but a restart would not help.
+            Ok(Ok(Answer { valid_until: Some(end), .. }))
+                if !self.live && end.0 / 1000 < runtime::unix_millis() / 1000 =>
+            {
+                format!(
+                    "its TLS certificate has expired: it was valid until {end}. Renew it; the server needs no restart"
+                )
+            }
+            Ok(Ok(Answer { status: StatusCode::OK, text, .. })) => return Ok(text),
+            Ok(Ok(Answer { status: StatusCode::SERVICE_UNAVAILABLE, text, .. })) => text,
+            Ok(Ok(Answer { status, .. })) => format!("{path} answered {status}"),
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no answer within {}", human_duration(timeout)),
         };
@@ -108,18 +118,32 @@ impl Health {
     }
 }
 
-/// Sends `GET path`, and returns the status and the first line of the response.
-async fn get(address: &str, path: &str, uses_tls: bool) -> io::Result<(StatusCode, String)> {
+/// What a server has answered to a probe.
+struct Answer {
+    status: StatusCode,
+    /// The first line of the body.
+    text: String,
+    /// When the server's certificate chain expires, if it has presented one.
+    valid_until: Option<Timestamp>,
+}
+
+/// Sends `GET path`.
+async fn get(address: &str, path: &str, uses_tls: bool) -> io::Result<Answer> {
     let mut connection = RealNetwork.connect(address).await?;
+    let mut valid_until = None;
     if uses_tls {
-        connection = tls::connect_unverified(connection).await?;
+        let (secured, unix_seconds) = tls::connect_unverified(connection).await?;
+        connection = secured;
+        valid_until = Some(Timestamp(unix_seconds.saturating_mul(1000)));
     }
     let stream = TokioIo::new(tokio::io::join(connection.reader, connection.writer));
     let (mut sender, driver) = hyper::client::conn::http1::handshake(stream).await.map_err(io::Error::other)?;
     runtime::spawn(driver);
     let request = Request::get(path).header(HOST, "localhost").header(CONNECTION, "close");
+    let request = request.header(USER_AGENT, restante_server::HEALTH_CHECK_AGENT);
     let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
     let (head, body) = sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
     let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(io::Error::other)?.to_bytes();
-    Ok((head.status, printable(String::from_utf8_lossy(&body).lines().next().unwrap_or_default())))
+    let text = printable(String::from_utf8_lossy(&body).lines().next().unwrap_or_default());
+    Ok(Answer { status: head.status, text, valid_until })
 }

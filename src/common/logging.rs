@@ -24,7 +24,7 @@ pub struct Logging {
     /// Log filter: a level (error, warn, info, debug, trace), or a list of TARGET=LEVEL
     ///
     /// The default is `info` for servers and `error` for other commands. Example: --log
-    /// info,restante_broker::raft=debug
+    /// info,restante_broker::raft=debug. The Raft library logs only if the filter names it, as in openraft=info
     #[arg(long, value_name = "FILTER", env = "RESTANTE_LOG", global = true)]
     pub log: Option<String>,
     /// Log output format
@@ -98,8 +98,7 @@ fn without_audit(filter: Targets, has_file: bool) -> Targets {
 impl Logging {
     /// Parses the filter.
     pub fn filter(&self, is_server: bool) -> Result<Targets, Failure> {
-        // openraft logs every heartbeat at `info`.
-        let filter = self.log.as_deref().unwrap_or(if is_server { "info,openraft=off" } else { "error" });
+        let filter = self.log.as_deref().unwrap_or(if is_server { "info" } else { "error" });
         let invalid = |problem: String| {
             Failure::new(Exit::Usage, format!("invalid log filter {filter:?}: {problem}"))
                 .hint("Use a level (error, warn, info, debug, trace) or a list like info,restante_broker::raft=debug.")
@@ -117,7 +116,11 @@ impl Logging {
         if let Some(word) = directives.iter().find(|word| word.starts_with('=') || word.contains('[')) {
             return Err(invalid(format!("{word:?} is not TARGET=LEVEL")));
         }
-        directives.join(",").parse::<Targets>().map_err(|error| invalid(error.to_string()))
+        let targets = directives.join(",").parse::<Targets>().map_err(|error| invalid(error.to_string()))?;
+        // openraft warns of every message that a stopped server does not get, and logs errors as it shuts down. The server
+        // reports what matters of that itself.
+        let names_openraft = targets.iter().any(|(target, _)| target == "openraft");
+        Ok(if names_openraft { targets } else { targets.with_target("openraft", LevelFilter::OFF) })
     }
 
     /// Installs the global subscriber. Audit events go to `audit_log`, whatever the filter, or else to the log. Fails if
@@ -151,6 +154,18 @@ impl Logging {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn openraft_logs_only_if_it_is_named() {
+        let logs = |text: &str| {
+            let filter = Logging { log: Some(text.to_owned()), log_format: Format::Human }.filter(true);
+            filter.is_ok_and(|it| it.would_enable("openraft::core", &Level::WARN))
+        };
+        assert_eq!(
+            ["warn", "debug", "info,openraft=warn", "openraft::core=info"].map(logs),
+            [false, false, true, true]
+        );
+    }
 
     #[test]
     fn filter_that_would_silence_the_log_is_rejected() {

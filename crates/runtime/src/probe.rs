@@ -95,6 +95,8 @@ probes! {
     TornTailTruncated,
     /// A WAL segment was created in the file of an obsolete one.
     WalSegmentReused,
+    /// On a full disk, a WAL segment was created by zeroing the file of an obsolete one.
+    WalSegmentRecycled,
     /// A WAL segment was made large enough for several writes that outgrow the configured size.
     WalSegmentEnlarged,
     /// A checkpoint was written.
@@ -119,6 +121,8 @@ probes! {
     ExpiredFileDropped,
     /// A checkpoint was postponed.
     CheckpointDeferred,
+    /// The ballast gave up space for a write.
+    BallastUsed,
     /// Entries covered by a checkpoint were purged from the log.
     LogPurged,
     /// A purge was delayed for a replica that is catching up.

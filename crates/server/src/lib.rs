@@ -22,6 +22,7 @@ use restante_runtime::{BoxFuture, Host, Listener, watch};
 use crate::listener::accept;
 use crate::task::AbortOnDrop;
 
+pub use crate::rejection::HEALTH_CHECK_AGENT;
 pub use restante_broker::{ServerError, Settings};
 
 /// Whether the server was compiled with optimization.

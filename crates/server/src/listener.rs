@@ -146,7 +146,10 @@ impl Accepted {
             return Ok(None);
         };
         if let Err(rejection) = check(broker.settings(), self.port, protocol, tls.as_ref()) {
-            self.rejections.record(&peer, rejection.text());
+            let (reader, rest) = reader.into_parts();
+            if !rejection.is_expected(&rest) {
+                self.rejections.record(&peer, rejection.text());
+            }
             return Box::pin(rejection.send(protocol, reader, writer)).await.map(|()| None);
         }
         if over_limit && matches!(protocol, Protocol::Client | Protocol::Http | Protocol::Mqtt | Protocol::Amqp) {

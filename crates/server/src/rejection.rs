@@ -8,15 +8,18 @@ use std::time::Duration;
 use bytes::BytesMut;
 use restante_amqp::codec::{Encoder, FRAME_BYTES_MAX};
 use restante_amqp::{Code, Failure};
-use restante_broker::raft::link::{FrameReader, FrameWriter};
+use restante_broker::raft::link::FrameWriter;
 use restante_proto::ErrorCode;
 use restante_proto::wire::client::{REPLY_KIND, Reply};
 use restante_proto::wire::{frame, peer};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::listener::Protocol;
+
+/// The `User-Agent` of a health check that tries plain text first, and then TLS. Its rejection is not logged.
+pub const HEALTH_CHECK_AGENT: &str = "restante-health";
 
 /// Limits on sending a rejection and waiting for the other side to close.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -72,6 +75,12 @@ impl Rejection {
         }
     }
 
+    /// Whether the connection that has sent `input` was only finding out if the port has TLS.
+    pub fn is_expected(self, input: &[u8]) -> bool {
+        let agent = HEALTH_CHECK_AGENT.as_bytes();
+        self == Self::TlsRequired && input.windows(agent.len()).any(|bytes| bytes == agent)
+    }
+
     /// Encodes the rejection for a connection that speaks `protocol`.
     fn encode(self, protocol: Protocol) -> BytesMut {
         let mut buffer = BytesMut::new();
@@ -104,11 +113,16 @@ impl Rejection {
     }
 
     /// Sends the rejection and discards the input, because closing with unread input would reset the connection.
-    pub async fn send(self, protocol: Protocol, reader: FrameReader, mut writer: FrameWriter) -> io::Result<()> {
+    pub async fn send(
+        self,
+        protocol: Protocol,
+        reader: impl AsyncRead + Unpin,
+        mut writer: FrameWriter,
+    ) -> io::Result<()> {
         let sent = async {
             writer.send(&mut self.encode(protocol)).await?;
             writer.stream.shutdown().await?;
-            tokio::io::copy(&mut reader.into_parts().0.take(LINGER_BYTES), &mut tokio::io::sink()).await
+            tokio::io::copy(&mut reader.take(LINGER_BYTES), &mut tokio::io::sink()).await
         };
         runtime::timeout(LINGER_TIMEOUT, sent).await?.map(drop)
     }

@@ -3,10 +3,12 @@
 //! * [`directory`]: the data directory, its lock and identity, quarantine and restore markers.
 //! * [`wal`]: the write-ahead log, which stores Raft entries and votes.
 //! * [`checkpoint`]: the state up to some log index, as key-value records.
+//! * [`ballast`]: disk space that is held back for the writes that free more.
 //!
 //! Entries and records are opaque bytes here. All of them are checksummed, so corruption is reported as an error and
 //! never returned as data. All I/O goes through [`restante_runtime::Disk`], which lets the simulator inject faults.
 
+pub mod ballast;
 pub mod checkpoint;
 pub mod directory;
 mod small_file;
@@ -15,6 +17,7 @@ mod small_file;
 pub mod testing;
 pub mod wal;
 
+pub use ballast::{BALLAST_FILE, Ballast};
 pub use checkpoint::{
     BLOCK_BYTES, Checkpoint, CheckpointCursor, CheckpointSettings, CheckpointUsage, Chunk, ChunkRecords,
     SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError, is_message_segment, is_sorted_file,

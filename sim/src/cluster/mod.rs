@@ -266,6 +266,7 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
     // this, because their tiny segments would prevent pipelined appends.
     if plan.fills_disks() {
         settings.append_bytes = settings.append_bytes.min(plan.segment_bytes as usize / 2);
+        settings.ballast_bytes = plan.mix.ballast_kib.saturating_mul(1024);
     }
     settings.checkpoint_min_bytes = plan.mix.checkpoint_min_bytes;
     settings.idle_delay = Duration::from_millis(plan.mix.idle_delay_ms);

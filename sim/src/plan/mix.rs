@@ -78,6 +78,8 @@ mix! {
     message_segment_bytes = 64 << 20, 1..=64 << 20;
     /// Time without entries after which a server writes a checkpoint, and between its checks for compaction.
     idle_delay_ms = 2000, 1..=60_000;
+    /// The most that each server's ballast holds, in KiB. It applies only in a plan that fills a disk.
+    ballast_kib = 0, 0..=64 << 10;
     /// Smaller changes are rarely worth a checkpoint. Unlike the shipped value, the default lets short runs write many.
     checkpoint_min_bytes = 0, 0..=1 << 20;
     /// Size of an object, in bytes. With 0, the servers have no object store.

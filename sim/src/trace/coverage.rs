@@ -85,6 +85,8 @@ const LISTED: &[Probe] = &[
     // The log, the checkpoint and snapshots.
     explicit(Explicit::LogTruncated),
     explicit(Explicit::WalSegmentReused),
+    explicit(Explicit::WalSegmentRecycled).rare(),
+    explicit(Explicit::BallastUsed).rare(),
     explicit(Explicit::CheckpointWritten),
     explicit(Explicit::CheckpointForFastRestart),
     explicit(Explicit::MessageSegmentRead),

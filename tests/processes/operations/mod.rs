@@ -4,4 +4,5 @@ mod incidents;
 mod observability;
 mod overview;
 mod proxies;
+mod routine;
 mod serve;

@@ -235,11 +235,11 @@ async fn scrub_detects_corruption_at_runtime() {
 }
 
 /// A small tmpfs mounted at a server's data directory, unmounted on drop.
-struct SmallDisk(PathBuf);
+pub(super) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     /// Returns `None` if mounting fails, as it does without root.
-    fn mount(at: PathBuf, size: &str) -> Option<Self> {
+    pub fn mount(at: PathBuf, size: &str) -> Option<Self> {
         fs::create_dir_all(&at).expect("a directory");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"]).arg(&at);

@@ -4,6 +4,7 @@ mod corruption;
 mod data_directory;
 mod disk_faults;
 mod divergence;
+mod foreign_files;
 mod full_disk;
 mod released_data;
 mod space;

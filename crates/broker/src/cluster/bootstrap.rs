@@ -29,7 +29,7 @@ use restante_runtime as runtime;
 use restante_runtime::{Host, Probe};
 use restante_storage::{DataDirectory, Identity, RestoreInfo};
 
-use crate::config::settings::Settings;
+use crate::config::settings::{START_GRACE, Settings};
 use crate::error::ServerError;
 use crate::raft::link::{LinkError, PeerLink};
 
@@ -131,6 +131,7 @@ pub(crate) async fn find_identity(
     let name = &server.settings.name;
     let servers = server.settings.servers();
     let mut logged = BTreeSet::new();
+    let started = runtime::now();
     let mut rounds = 0;
     let mut unused_since = None;
     let mut join_timeout = JOIN_TIMEOUT;
@@ -230,10 +231,15 @@ pub(crate) async fn find_identity(
         rounds += 1;
         if rounds >= QUIET_ROUNDS {
             for problem in &problems {
-                // Log each problem once. Members are tried in turn, so the same rejections recur until this server is
-                // added.
-                if logged.insert(problem.clone()) {
-                    tracing::warn!("waiting to bootstrap or join a cluster: {problem}");
+                // Servers are started one after another, and a new one is added after its start.
+                let is_routine = runtime::now() < started + START_GRACE
+                    && (problem.starts_with("cannot reach") || problem.contains("rejected the join request"));
+                // Log each problem once at each level. Members are tried in turn, so the same rejections recur until this
+                // server is added.
+                match (logged.insert((is_routine, problem.clone())), is_routine) {
+                    (true, true) => tracing::info!("waiting to bootstrap or join a cluster: {problem}"),
+                    (true, false) => tracing::warn!("waiting to bootstrap or join a cluster: {problem}"),
+                    (false, _) => {}
                 }
             }
         }

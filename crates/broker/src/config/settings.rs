@@ -29,6 +29,10 @@ const VOLUME_BYTES_MIN: u64 = 48 << 20;
 /// The smallest default reserve, in bytes. When sends stop, half of it must still take a checkpoint and the entries in
 /// flight, and the largest entries do not shrink with the volume.
 const DISK_RESERVE_BYTES_MIN: u64 = 28 << 20;
+/// Servers that are started or stopped together do so within this time. Until it has passed, their absence causes no warning.
+pub(crate) const START_GRACE: Duration = Duration::from_secs(20);
+/// The part of the ballast that is kept for checkpoints of a state that has not grown, in bytes.
+pub(crate) const BALLAST_BASE_BYTES: u64 = 4 << 20;
 /// The smallest WAL segment, in bytes. An entry that does not fit gets a larger segment.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 
@@ -121,6 +125,8 @@ pub struct Settings {
     pub checkpoint: CheckpointSettings,
     /// Sends are rejected when free disk space falls below this many bytes.
     pub disk_reserve_bytes: u64,
+    /// The most that the [ballast](restante_storage::ballast) holds, in bytes. There is none until [`Self::fit_volume`] sets this.
+    pub ballast_bytes: u64,
     /// If pending writes make no progress for this long, the server gives up leadership and redirects its clients.
     pub disk_stall_timeout: Duration,
     /// All data on disk is read and verified once per this period.
@@ -258,6 +264,7 @@ impl Settings {
             log_cache_bytes: 0,
             checkpoint: CheckpointSettings::default(),
             disk_reserve_bytes: limits::DISK_RESERVE_BYTES_DEFAULT,
+            ballast_bytes: 0,
             disk_stall_timeout: limits::DISK_STALL_TIMEOUT_DEFAULT,
             scrub_period: limits::SCRUB_PERIOD_DEFAULT,
             max_payload: 0,
@@ -310,6 +317,8 @@ impl Settings {
         self.log_bytes_kept = self.log_bytes_kept.min(self.segment_bytes / 2);
         self.append_bytes = self.append_bytes.min(self.segment_bytes as usize / 2);
         self.unflushed_bytes = share(32, self.unflushed_bytes);
+        // The checkpoint that frees space must also write the messages that have arrived since the last one.
+        self.ballast_bytes = share(16, self.unflushed_bytes + BALLAST_BASE_BYTES);
         self.max_pending_bytes = share(32, self.max_pending_bytes as u64) as usize;
         self.checkpoint.segment_bytes = share(16, self.checkpoint.segment_bytes);
         self.checkpoint.sorted_file_bytes = share(32, self.checkpoint.sorted_file_bytes);

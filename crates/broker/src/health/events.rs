@@ -12,10 +12,12 @@ use restante_proto::{FeatureLevel, Name, ReplicaId};
 use restante_runtime as runtime;
 use restante_runtime::{Event, Instant, Probe};
 
+use super::routine::{Condition, Onset, Routine};
+use crate::config::settings::START_GRACE;
 use crate::controller::{SLOW_SYNC_TIME, Verdict};
 use crate::metrics::event_log::elapsed_since;
 use crate::monitoring::health::explain;
-use crate::raft::Member;
+use crate::raft::{Member, PeerSignals};
 use crate::replica::Replica;
 
 /// The server list is costly to compute, so it is compared only this often unless it is known to have changed.
@@ -47,6 +49,7 @@ struct EventRecorder {
     reason: Option<Impairment>,
     members: Members,
     peers: Peers,
+    routine: Routine,
 }
 
 impl EventRecorder {
@@ -60,9 +63,10 @@ impl EventRecorder {
             );
         }
         self.members.check(replica, verdict);
-        self.leadership.check(replica, before, verdict);
-        self.peers.check(replica, before, verdict);
+        self.leadership.check(replica, before, verdict, &self.routine);
+        self.peers.check(replica, before, verdict, &mut self.routine);
         self.check_service(replica, before, verdict);
+        self.routine.escalate(replica);
     }
 
     fn check_disk(&mut self, replica: &Replica, before: &Verdict, verdict: &Verdict) {
@@ -131,7 +135,10 @@ impl EventRecorder {
             _ => (Warning, Probe::LeaderContactLost),
         };
         runtime::probe(probe);
-        replica.record(severity, "not_serving", name, format!("{name} {what}: {}", explain(replica, verdict, reason)));
+        let is_planned = reason >= Impairment::Behind && self.leadership.is_ending(replica, verdict, &self.routine);
+        let message = format!("{name} {what}: {}", explain(replica, verdict, reason));
+        let onset = Onset { severity, code: "not_serving", server: name.clone(), message };
+        self.routine.begin(replica, Condition::NotServing, is_planned.then_some(START_GRACE), onset);
         if let Some(problem) = replica.slow_link().filter(|_| reason == Impairment::NoLeader) {
             tracing::warn!("no leader: {problem}");
         }
@@ -140,6 +147,7 @@ impl EventRecorder {
     fn report_service(&mut self, replica: &Replica, verdict: &Verdict) {
         let name = &replica.me.name;
         runtime::probe(Probe::ServiceResumed);
+        self.routine.end(&Condition::NotServing);
         let message = match self.stopped_at.take() {
             Some(since) => format!("{name} resumed serving clients after {}", elapsed_since(since)),
             None => format!("{name} began serving clients"),
@@ -147,7 +155,7 @@ impl EventRecorder {
         if verdict.has(Impairment::Drained) {
             runtime::probe(Probe::DrainedLeaderServes);
             replica.record(
-                Warning,
+                if self.leadership.is_ending(replica, verdict, &self.routine) { Info } else { Warning },
                 "serving",
                 name,
                 format!("{message}: it is drained, but no other server can take over"),
@@ -163,12 +171,20 @@ impl EventRecorder {
 struct Leadership {
     /// The last leader that this server has been or heard from, and its term.
     last: Option<(Name, u64)>,
+    /// The replica of that leader.
+    last_replica: Option<ReplicaId>,
     /// What was last wrong with that leader.
     suspicion: Option<Suspicion>,
 }
 
 impl Leadership {
-    fn check(&mut self, replica: &Replica, before: &Verdict, verdict: &Verdict) {
+    /// Whether the last leader's term ends as planned: that server or this one stops, or too many others do.
+    fn is_ending(&self, replica: &Replica, verdict: &Verdict, routine: &Routine) -> bool {
+        let has_stopped = |id| replica.signals.peers.lock().get(&id).is_some_and(PeerSignals::has_announced_stop);
+        self.last_replica.is_some_and(has_stopped) || routine.grace_of_cluster(replica, verdict).is_some()
+    }
+
+    fn check(&mut self, replica: &Replica, before: &Verdict, verdict: &Verdict, routine: &Routine) {
         let me = &replica.me.name;
         let term = verdict.term();
         if let Some(handover) = verdict.handover.filter(|handover| before.handover != Some(*handover))
@@ -195,14 +211,16 @@ impl Leadership {
         if led_well && before.term() != term {
             let message =
                 format!("{me} lost the leadership of term {}: another server started term {term}", before.term());
-            replica.record(Warning, "leadership_lost", me, message);
+            let severity = if self.is_ending(replica, verdict, routine) { Info } else { Warning };
+            replica.record(severity, "leadership_lost", me, message);
         }
         let Some(Member { name, .. }) = verdict.leader.and_then(|id| replica.member(id)) else { return };
+        self.last_replica = verdict.leader;
         if self.last.as_ref().is_none_or(|(_, known)| *known != term) {
             self.report_election(replica, &name, term);
         }
         if std::mem::replace(&mut self.suspicion, verdict.suspicion()).is_some() != self.suspicion.is_some() {
-            report_suspicion(replica, &name, term, self.suspicion);
+            report_suspicion(replica, &name, term, self.suspicion, self.is_ending(replica, verdict, routine));
         }
     }
 
@@ -228,7 +246,7 @@ impl Leadership {
     }
 }
 
-fn report_suspicion(replica: &Replica, leader: &Name, term: u64, suspicion: Option<Suspicion>) {
+fn report_suspicion(replica: &Replica, leader: &Name, term: u64, suspicion: Option<Suspicion>, is_planned: bool) {
     match suspicion {
         Some(Suspicion::Refused) => runtime::probe(Probe::LeaderRefusedConnection),
         Some(Suspicion::NotAnswering) => runtime::probe(Probe::LeaderUnreachable),
@@ -242,7 +260,7 @@ fn report_suspicion(replica: &Replica, leader: &Name, term: u64, suspicion: Opti
         Some(suspicion) => (Warning, "leader_suspected", format!("{leader}, the leader of term {term}, {suspicion}")),
         None => (Info, "leader_recovered", format!("{leader} recovered as the leader of term {term}")),
     };
-    replica.record(severity, code, leader, message);
+    replica.record(if is_planned { Info } else { severity }, code, leader, message);
 }
 
 /// Reports changes to the membership and the feature level.
@@ -327,15 +345,17 @@ struct Peers {
 }
 
 impl Peers {
-    fn check(&mut self, replica: &Replica, before: &Verdict, verdict: &Verdict) {
+    fn check(&mut self, replica: &Replica, before: &Verdict, verdict: &Verdict, routine: &mut Routine) {
         let state = |verdict: &Verdict, id: &ReplicaId| {
             verdict.peers.get(id).map(|it| (it.reach, it.is_down)).unwrap_or_default()
         };
-        if verdict.peers.keys().all(|id| state(before, id) == state(verdict, id)) {
+        if verdict.peers.keys().chain(before.peers.keys()).all(|id| state(before, id) == state(verdict, id)) {
             return;
         }
         let rows = replica.servers();
-        self.down.retain(|name, _| rows.iter().any(|row| row.server.name == *name));
+        for (name, _) in self.down.extract_if(.., |name, _| rows.iter().all(|row| row.server.name != *name)) {
+            routine.end(&Condition::Unreachable(name));
+        }
         for (id, row) in rows.iter().filter_map(|row| Some((row.replica_id?, row))) {
             let (was, _) = state(before, &id);
             let (is, is_down) = state(verdict, &id);
@@ -344,7 +364,9 @@ impl Peers {
             if is == Reach::None && (was > Reach::None || is_down) && !self.down.contains_key(name) {
                 let heard_at = replica.signals.heard_at(id);
                 self.down.insert(name.clone(), (heard_at.unwrap_or_else(runtime::now), heard_at.is_some()));
-                report_outage(replica, row);
+                let grace = routine.grace_of_peer(replica, id);
+                let grace = grace.or(verdict.has(Impairment::Stopping).then_some(START_GRACE));
+                routine.begin(replica, Condition::Unreachable(name.clone()), grace, outage(replica, id, row));
             } else if is > Reach::None
                 && let Some((since, is_exact)) = self.down.remove(name)
             {
@@ -352,6 +374,7 @@ impl Peers {
                 let time = elapsed_since(since);
                 let message = format!("{name} became reachable again: it was away for {at_least}{time}");
                 replica.record(Info, "server_reachable", name, message);
+                routine.end(&Condition::Unreachable(name.clone()));
             }
             let link = || format!("the link from {} to {name}", replica.me.name);
             match (was, is) {
@@ -365,10 +388,10 @@ impl Peers {
                 _ => {}
             }
         }
-        self.check_quorum(replica, &rows);
+        self.check_quorum(replica, verdict, &rows, routine);
     }
 
-    fn check_quorum(&mut self, replica: &Replica, rows: &[ServerInfo]) {
+    fn check_quorum(&mut self, replica: &Replica, verdict: &Verdict, rows: &[ServerInfo], routine: &mut Routine) {
         let voters = || rows.iter().filter(|row| row.voter).map(|row| &row.server.name);
         let name = &replica.me.name;
         let all = voters().count();
@@ -380,8 +403,10 @@ impl Peers {
             let missing = missing.join(", ");
             let message =
                 format!("{name} lost the quorum: it needs {needed} of {all} voters, and could not reach {missing}");
-            replica.record(Critical, "quorum_lost", name, message);
+            let onset = Onset { severity: Critical, code: "quorum_lost", server: name.clone(), message };
+            routine.begin(replica, Condition::NoQuorum, routine.grace_of_cluster(replica, verdict), onset);
         } else if let Some(since) = self.quorum_lost_at.take_if(|_| !is_lost) {
+            routine.end(&Condition::NoQuorum);
             replica.record(
                 Info,
                 "quorum_regained",
@@ -392,10 +417,13 @@ impl Peers {
     }
 }
 
-fn report_outage(replica: &Replica, row: &ServerInfo) {
+fn outage(replica: &Replica, id: ReplicaId, row: &ServerInfo) -> Onset {
     let name = &row.server.name;
-    let reason = row.problem.as_deref().unwrap_or("it stopped responding");
-    // Stopping a drained server is routine.
+    let has_stopped = replica.signals.peers.lock().get(&id).is_some_and(PeerSignals::has_announced_stop);
+    let reason =
+        if has_stopped { "it was shut down" } else { row.problem.as_deref().unwrap_or("it stopped responding") };
+    // The maintenance of a drained server may take any time.
     let (severity, note) = if row.drained { (Info, " while drained") } else { (Warning, "") };
-    replica.record(severity, "server_unreachable", name, format!("{name} became unreachable{note}: {reason}"));
+    let message = format!("{name} became unreachable{note}: {reason}");
+    Onset { severity, code: "server_unreachable", server: name.clone(), message }
 }

@@ -2,6 +2,7 @@
 
 mod events;
 pub(crate) mod exchange;
+mod routine;
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -30,6 +30,7 @@ use crate::maintenance::checkpoints::run_compaction;
 use crate::maintenance::reply_inboxes::reap_reply_inboxes;
 use crate::maintenance::schedules::run_schedules;
 use crate::maintenance::scrub::{quarantine_when_safe, run_scrub};
+use crate::maintenance::space::watch_space;
 use crate::maintenance::ticker::run_maintenance;
 use crate::metrics::Metrics;
 use crate::monitoring::history::exchange_history;
@@ -98,7 +99,7 @@ impl Node {
     ) -> Result<Arc<Self>, StartError> {
         let is_backup_stopped = is_backup_stopped(settings, host, disk.clone()).await;
         let recovered = RecoveredState::open(disk.clone(), settings, directory.restore_info(), identity).await?;
-        let RecoveredState { log, boot, checkpoint, state_machine } = recovered;
+        let RecoveredState { log, boot, checkpoint, state_machine, ballast } = recovered;
         let origin = Origin { replica_id: identity.replica_id, boot };
         runtime::observe(|| Event::ReplicaStarted {
             replica_id: identity.replica_id,
@@ -120,6 +121,7 @@ impl Node {
         let listener = EffectRouter::new(origin, registry.clone(), clock.clone(), metrics.clone());
         let state =
             StateStore::open(checkpoint, state_machine, disk.clone(), Arc::new(listener), settings.unflushed_bytes)?
+                .with_ballast(ballast)
                 .with_unflushed_max(settings.unflushed_bytes_max())
                 .with_routed_effects(settings.batch_limits.routed_effects);
         state.halt_if_diverged();
@@ -238,6 +240,7 @@ impl Node {
             exit.spawn_critical(exchange_history(replica())),
             exit.spawn_critical(report_pollers(replica(), registry())),
             exit.spawn_critical(run_compaction(replica())),
+            exit.spawn_critical(watch_space(replica())),
             exit.spawn_critical(run_scrub(replica(), exit.clone())),
         ];
         if self.replica.objects.is_some() {
@@ -331,7 +334,7 @@ impl Node {
             }
         };
         let timeout = if self.registry.lock().holds_any() { BOUND_DISCONNECT_TIMEOUT } else { DISCONNECT_TIMEOUT };
-        let _ = runtime::timeout(timeout, disconnect).await;
+        let _ = futures::future::join(runtime::timeout(timeout, disconnect), self.replica.announce_stop()).await;
         self.registry.lock().end_bound_sessions(&ErrorCode::Stopping);
         self.replica.stop_raft().await;
     }

@@ -142,6 +142,9 @@ impl LogTruncation {
             let _ = replica.raft.trigger().snapshot().await;
         } else {
             self.requested = self.planned;
+            // Acks and purges must get through at any amount of free space. Messages that other servers accept must not, or
+            // they would take the whole reserve.
+            replica.wal.set_recycling(replica.verdict().is_quorum_full || !replica.store.is_accumulating());
             let _ = replica.raft.trigger().purge_log(self.planned).await;
         }
     }

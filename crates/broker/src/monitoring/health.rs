@@ -11,6 +11,9 @@ use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 use crate::replica::clock::SKEW_WARNING_MS;
 
+const FREE_SPACE: &str = "Find what holds the space with `restante usage` and consume or delete it, remove other programs' \
+                          files from the volume, or enlarge it.";
+
 /// Whether clients should be routed to this server. It stays true if every disk is full, because only consumers can
 /// remove the backlog that fills them.
 ///
@@ -100,9 +103,13 @@ pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Op
         add(Severity::Critical, "disk_stalled", message, action);
     } else if replica.is_disk_full() {
         let message = format!("the disk of {name} is full: it rejects sends until {path} has more free space");
-        let action = "Find what holds the space with `restante usage` and consume or delete it, or enlarge the volume. \
-             Sends resume by themselves.";
-        add(Severity::Critical, "disk_full", message, action);
+        add(Severity::Critical, "disk_full", message, &format!("{FREE_SPACE} Sends resume by themselves."));
+    } else if replica.disk.is_low() {
+        let reserve = replica.settings.disk_reserve_bytes >> 20;
+        let message = format!(
+            "the disk of {name} is low on space: it rejects sends once {path} has less than {reserve} MiB free"
+        );
+        add(Severity::Warning, "disk_low", message, FREE_SPACE);
     }
     let is_shedding = verdict.redirect == Some(Impairment::DiskSlow);
     if (verdict.sync_time() >= SLOW_SYNC_TIME || is_shedding) && !verdict.has(Impairment::DiskStalled) {
@@ -169,6 +176,7 @@ pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Op
         add(Severity::Warning, "poor_links", message, "Check the firewalls and the MTU between the servers.");
     }
     super::object_store::find_problems(replica, &mut add);
+    problems.extend(super::certificates::certificate_problems(&replica.settings));
     problems.extend(servers.iter().filter_map(clock_skew));
     if replica.store.state_machine.lock().paused_at().is_some() {
         let message = "schedules, deliveries and expiry are paused: the cluster was restored with --paused";

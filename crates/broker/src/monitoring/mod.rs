@@ -1,6 +1,7 @@
 //! What a server reports about itself and its cluster.
 
 pub(crate) mod accounts;
+mod certificates;
 mod exchanges;
 pub(crate) mod health;
 pub(crate) mod history;

@@ -5,6 +5,7 @@ use restante_proto::request::query::{Answer, Query};
 use restante_proto::security::permission::Grants;
 use restante_proto::wire::client::Status;
 use restante_proto::{Offset, Time, limits};
+use restante_runtime::tls::{Expiry, ExpiryStage};
 use restante_state::WorkBudget;
 
 use crate::metrics::Metrics;
@@ -37,6 +38,7 @@ pub(crate) async fn render_page(
         let _ = put_resources(&mut page, &mut scanner, &registry.pollers, grants).await;
         put_namespaces(&mut page, replica);
         put_comparison(&mut page, replica);
+        put_space(&mut page, replica);
         super::object_store::put_metrics(&mut page, replica);
         let help = "Age of the oldest unacked message in the inboxes whose consumers are connected to this server.";
         let age = oldest_unacked_ms(&mut scanner, registry).await as f64 / 1000.0;
@@ -137,11 +139,7 @@ fn put_network(page: &mut MetricsPage, metrics: &Metrics, status: &Status, usage
     ];
     let help = "Open inbound connections. The kind all includes peers.";
     page.gauges("connections", help, None, kinds.map(|(kind, count)| (vec![("kind", kind.to_owned())], count)));
-    if !usage.certificates.is_empty() {
-        let help = "When the first certificate in each of the server's TLS files expires, as Unix time.";
-        let expiries = usage.certificates.iter().map(|file| (vec![("role", file.role.to_owned())], file.unix_seconds));
-        page.gauges("tls_certificate_expiry_timestamp", help, Some(Unit::Seconds), expiries);
-    }
+    put_certificates(page, &usage.certificates);
     page.gauge(
         "push_connections",
         "Open server-sent event and WebSocket connections.",
@@ -171,6 +169,33 @@ fn put_network(page: &mut MetricsPage, metrics: &Metrics, status: &Status, usage
     }
     let help = "Bytes transferred on inbound connections and on outbound connections to each peer.";
     page.counters("network", help, Some(Unit::Bytes), bytes);
+}
+
+fn put_certificates(page: &mut MetricsPage, certificates: &[Expiry]) {
+    let roles = std::collections::BTreeSet::from_iter(certificates.iter().map(|it| it.role));
+    if roles.is_empty() {
+        return;
+    }
+    let of = |role| certificates.iter().filter(move |it| it.role == role);
+    let labels = |role: &str| vec![("role", role.to_owned())];
+    let help = "When the first certificate in each of the server's TLS files expires, as Unix time.";
+    let ends = roles.iter().filter_map(|role| Some((labels(role), of(*role).map(|it| it.unix_seconds).min()?)));
+    page.gauges("tls_certificate_expiry_timestamp", help, Some(Unit::Seconds), ends);
+    let help = "1 if a certificate in the TLS files of a role is near its end, or past it.";
+    let is_due = |role| of(role).any(|it| it.stage() != ExpiryStage::Valid);
+    page.gauges(
+        "tls_certificate_expiring",
+        help,
+        None,
+        roles.iter().map(|role| (labels(role), u64::from(is_due(*role)))),
+    );
+}
+
+fn put_space(page: &mut MetricsPage, replica: &Replica) {
+    let help = "1 if the free disk space is close to the reserve, or below it.";
+    page.gauge("disk_low", help, None, replica.disk.is_low().into());
+    let help = "Disk space that is held back for the checkpoints that free more.";
+    page.gauge("ballast_size", help, Some(Unit::Bytes), replica.store.ballast.bytes());
 }
 
 fn put_mqtt(page: &mut MetricsPage, mqtt: &MqttMetrics) {

@@ -18,6 +18,7 @@ use restante_storage::{CheckpointUsage, DataDirectory};
 
 use crate::cluster::bootstrap::BootstrapState;
 use crate::config::settings::Settings;
+use crate::monitoring::certificates::certificate_problems;
 use crate::monitoring::health::{local_problems, problem, readiness, state};
 use crate::monitoring::object_store;
 use crate::monitoring::server_limits::reached_server_limits;
@@ -57,7 +58,7 @@ pub(crate) async fn startup_report(
         let action = "Start the other servers, and check that the names and addresses in --cluster are right.";
         problem(Severity::Warning, "waiting_to_join", Some(&settings.name), message, action)
     };
-    let local_problems = problems.iter().map(waiting).collect();
+    let local_problems = problems.iter().map(waiting).chain(certificate_problems(settings)).collect();
     let status = Status {
         server: settings.name.clone(),
         cluster: None,

@@ -8,23 +8,27 @@
 //! One entry can fan out to any number of inboxes, so slowing down is no bound. Beyond a higher maximum, apply waits
 //! for the checkpoint. On a full disk only entries with sends wait, because acks are what frees space. The gate rejects
 //! sends well before that, so that they do not get ahead of those acks in the log.
+//!
+//! If the disk has no space for a checkpoint, the [ballast](restante_storage::ballast) provides it.
 
 use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::EntryPayload;
 
 use super::state_machine::{CheckpointMeta, StateStore};
 use super::types::{Entry, EntryBody};
+use crate::config::settings::BALLAST_BASE_BYTES;
 use restante_proto::request::command::Command;
 use restante_proto::storage::batch::decode_entry;
 use restante_proto::wire::frame;
 use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};
 use restante_state::StateMachine;
-use restante_storage::{Checkpoint, StorageError, is_full};
+use restante_storage::{Ballast, Checkpoint, StorageError, is_full};
 
 /// After a failed attempt, back off for this multiple of the attempt's duration.
 const BACKOFF_FACTOR: u32 = 20;
@@ -49,6 +53,24 @@ impl StateStore {
     pub fn with_unflushed_max(mut self, bytes: u64) -> Self {
         self.unflushed_max = bytes;
         self
+    }
+
+    /// Counts `ballast` as free space. The checkpoint must have been opened on its [`Ballast::extended_disk`].
+    #[must_use]
+    pub fn with_ballast(mut self, ballast: Ballast) -> Self {
+        self.disk = ballast.extended_disk();
+        self.ballast = ballast;
+        self
+    }
+
+    /// The size of a ballast that suffices for any checkpoint of the current state, in bytes.
+    pub fn wanted_ballast_bytes(&self) -> u64 {
+        BALLAST_BASE_BYTES + self.state_machine.lock().stored_bytes().next_multiple_of(BALLAST_BASE_BYTES)
+    }
+
+    /// Returns whether the last checkpoint has more message contents than the one before it.
+    pub fn is_accumulating(&self) -> bool {
+        self.is_accumulating.load(Ordering::Relaxed)
     }
 
     /// Returns whether the unflushed changes need a checkpoint that does not fit on the disk.
@@ -163,8 +185,11 @@ impl StateStore {
         let checkpoint = self.checkpoint.clone();
         let disk = self.disk.clone();
         let encoded = meta.encode();
+        let before = *self.stored_size.lock();
+        // A growing state would use up the ballast, and leave nothing for the checkpoint after a purge.
+        let kept = if size.total > before.total { self.ballast.bytes().min(BALLAST_BASE_BYTES) } else { 0 };
         let flushed = runtime::blocking(move || {
-            let needed = Checkpoint::space_needed(&changes).saturating_add(SPARE_BYTES);
+            let needed = Checkpoint::space_needed(&changes).saturating_add(SPARE_BYTES + kept);
             if disk.free_bytes().is_ok_and(|free| free < needed) {
                 return Ok(Some((needed, size.total)));
             }
@@ -187,6 +212,7 @@ impl StateStore {
             return Ok(());
         }
         runtime::probe(Probe::CheckpointWritten);
+        self.is_accumulating.store(size.contents > before.contents, Ordering::Relaxed);
         *self.stored_size.lock() = size;
         *self.stored.lock() = meta;
         *self.shortage.lock() = None;
@@ -376,6 +402,33 @@ mod tests {
         disk.faults(|faults| faults.capacity = Some(1 << 30));
         store.give_up_receiving(free_at_start).await;
         assert!(store.wait_for_space().await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn base_of_the_ballast_is_kept_for_a_state_that_shrinks() {
+        let faulty = FaultDisk::new();
+        let ballast = Ballast::empty(Arc::new(faulty.clone()));
+        let store = Arc::new(open_store(&ballast.extended_disk(), u64::MAX).with_ballast(ballast.clone()));
+        register(&store, 1).await;
+        store.checkpoint().await.unwrap();
+        ballast.resize(BALLAST_BASE_BYTES);
+        let used: usize = faulty.files().values().map(Vec::len).sum();
+        faulty.faults(|faults| faults.capacity = Some(used as u64));
+        register(&store, 2).await;
+        store.checkpoint().await.unwrap();
+        assert_eq!(store.stored(), 1, "the state has grown");
+        for index in [1, 2] {
+            apply(
+                &store,
+                index + 2,
+                &samples::deregister(u128::from(index) + 100, &format!("client-{index}"), None),
+                b"",
+            )
+            .await;
+        }
+        runtime::sleep(RETRY_INTERVAL).await;
+        store.checkpoint().await.unwrap();
+        assert_eq!(store.stored(), 4);
     }
 
     #[tokio::test]

@@ -75,6 +75,16 @@ pub struct PeerSignals {
 }
 
 impl PeerSignals {
+    /// Whether its last status said that it is stopping.
+    pub fn has_announced_stop(&self) -> bool {
+        self.status.as_ref().is_some_and(|status| status.condition.impairments.contains(&Impairment::Stopping))
+    }
+
+    /// Whether it has answered a status that this server sent at `time` or later.
+    pub fn has_status_since(&self, time: Instant) -> bool {
+        self.answered_at.zip(self.round_trips[0]).is_some_and(|(at, round_trip)| at >= time + round_trip)
+    }
+
     /// The shortest of the latest round trips, because load only ever lengthens one.
     pub fn round_trip(&self) -> Duration {
         self.round_trips.into_iter().flatten().min().unwrap_or_default()

@@ -33,7 +33,7 @@ use restante_runtime::event::{EntryEffects, ServerSet, StateCounters};
 use restante_runtime::{Disk, Event, Instant, Probe};
 use restante_state::{ApplyError, BatchOutcome, DigestProgress, Effect, Response, StateMachine};
 use restante_storage::{
-    Checkpoint, SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError, is_full, read_divergence,
+    Ballast, Checkpoint, SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError, is_full, read_divergence,
     write_divergence,
 };
 
@@ -76,6 +76,10 @@ pub struct StateStore {
     pub(super) stored: Mutex<CheckpointMeta>,
     /// The size of the state in the durable checkpoint.
     pub(super) stored_size: Mutex<StateSize>,
+    /// See [`Self::is_accumulating`].
+    pub(super) is_accumulating: AtomicBool,
+    /// The space that checkpoints fall back on.
+    pub ballast: Ballast,
     /// The earliest time for the next compaction of the catalog, after one was abandoned.
     pub(super) compact_after: Mutex<Option<Instant>>,
     /// Set when a checkpoint runs out of space; cleared by the next successful one.
@@ -172,6 +176,8 @@ impl StateStore {
             applied_state: Mutex::new(applied_state),
             checkpoint,
             failure: StorageFailure::default(),
+            is_accumulating: AtomicBool::new(false),
+            ballast: Ballast::empty(disk.clone()),
             disk,
             stored: Mutex::new(meta),
             compact_after: Mutex::default(),

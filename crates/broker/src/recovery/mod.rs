@@ -8,7 +8,7 @@ use restante_proto::wire::frame;
 use restante_runtime as runtime;
 use restante_runtime::Disk;
 use restante_state::StateMachine;
-use restante_storage::{Checkpoint, Identity, MetaKey, RestoreInfo, Wal, WalSettings};
+use restante_storage::{Ballast, Checkpoint, Identity, MetaKey, RestoreInfo, Wal, WalSettings};
 
 use crate::config::settings::Settings;
 use crate::error::StartError;
@@ -28,6 +28,8 @@ pub struct RecoveredState {
     pub checkpoint: Checkpoint,
     /// The state loaded from the checkpoint.
     pub state_machine: StateMachine,
+    /// What the WAL and the checkpoint fall back on when the disk is full.
+    pub ballast: Ballast,
 }
 
 impl RecoveredState {
@@ -46,7 +48,11 @@ impl RecoveredState {
         if runtime::blocking(move || here.list("log")).await?.is_empty() {
             return Err(StartError::Damaged("the data directory has an identity but no WAL".to_owned()));
         }
-        let log = Wal::open(disk.clone(), log_settings(settings)).await?;
+        let ballast = match settings.ballast_bytes {
+            0 => Ballast::empty(disk),
+            _ => runtime::blocking(move || Ballast::open(disk)).await,
+        };
+        let log = Wal::open(ballast.protected_disk(), log_settings(settings)).await?;
         if let Some(restore_info) = restore_info {
             initialize_log(&log, restore_info).await?;
         }
@@ -59,6 +65,7 @@ impl RecoveredState {
         let work_limits = settings.work_limits;
         let identity = identity.clone();
         let revokes_credentials = restore_info.is_some_and(|info| info.revokes_credentials);
+        let disk = ballast.extended_disk();
         let loaded = runtime::blocking(move || {
             let checkpoint = Checkpoint::open_with(disk, checkpoint_settings)?;
             bootstrap_restored(&checkpoint, &identity, revokes_credentials)?;
@@ -76,7 +83,7 @@ impl RecoveredState {
             log.release().await;
         }
         let (checkpoint, state_machine) = loaded?;
-        Ok(Self { log, boot, checkpoint, state_machine })
+        Ok(Self { log, boot, checkpoint, state_machine, ballast })
     }
 }
 

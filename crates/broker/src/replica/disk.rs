@@ -1,6 +1,7 @@
 //! The data directory and its health.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -21,6 +22,7 @@ pub(crate) struct LocalDisk {
     /// The size of the last entries that did not fit, and when they were rejected.
     rejected: Mutex<Option<(u64, Instant)>>,
     damage: Mutex<Option<String>>,
+    is_low: AtomicBool,
 }
 
 impl LocalDisk {
@@ -31,7 +33,17 @@ impl LocalDisk {
             has_quarantine: directory.has_quarantined_data(),
             rejected: Mutex::default(),
             damage: Mutex::default(),
+            is_low: AtomicBool::new(false),
         }
+    }
+
+    /// Whether the free space is close to the reserve, or below it.
+    pub fn is_low(&self) -> bool {
+        self.is_low.load(Ordering::Relaxed)
+    }
+
+    pub fn set_low(&self, is_low: bool) {
+        self.is_low.store(is_low, Ordering::Relaxed);
     }
 
     pub fn record_rejection(&self, bytes: u64) {

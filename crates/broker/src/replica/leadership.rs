@@ -1,15 +1,16 @@
 //! Who leads, and this server's interface to its controller.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
 use openraft_rt_sim::SimWatchReceiver as RaftWatchReceiver;
 use parking_lot::Mutex;
 use restante_proto::ReplicaId;
+use restante_proto::monitoring::health::Impairment;
 use restante_runtime as runtime;
-use restante_runtime::{Event, Probe, WatchSender, watch};
+use restante_runtime::{Event, Instant, Probe, WatchSender, watch};
 use tokio::time::error::Elapsed;
 
 use crate::controller::Verdict;
@@ -18,6 +19,9 @@ use crate::replica::Replica;
 
 /// How long a stopping leader tries to transfer leadership.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a stopping server waits for the others to learn that it stops, and how often it checks.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
+const ANNOUNCE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What the rest of the server asks of the controller, and what it reads from it.
 pub(crate) struct Control {
@@ -25,6 +29,8 @@ pub(crate) struct Control {
     /// The replica that an operator wants as the leader, until the controller has seen that.
     pub requested_leader: Mutex<Option<ReplicaId>>,
     pub is_stopping: AtomicBool,
+    /// Since when this server's status says that it is stopping.
+    stopping_since: OnceLock<Instant>,
     pub statuses_sent: AtomicU64,
 }
 
@@ -33,12 +39,21 @@ impl Control {
         let requested_leader = Default::default();
         let is_stopping = Default::default();
         let statuses_sent = Default::default();
-        Self { verdict: watch(Arc::default()).0, requested_leader, is_stopping, statuses_sent }
+        Self {
+            verdict: watch(Arc::default()).0,
+            requested_leader,
+            is_stopping,
+            stopping_since: OnceLock::new(),
+            statuses_sent,
+        }
     }
 
     /// Replaces the verdict, and returns the previous one.
     pub fn publish(&self, mut verdict: Arc<Verdict>) -> Arc<Verdict> {
         self.verdict.send_if_modified(|latest| {
+            if verdict.has(Impairment::Stopping) {
+                self.stopping_since.get_or_init(runtime::now);
+            }
             std::mem::swap(latest, &mut verdict);
             true
         });
@@ -86,6 +101,22 @@ impl Replica {
             verdict.leader != Some(self.me.replica_id) || verdict.status.condition.reaches.is_empty()
         };
         self.await_verdict(STEP_DOWN_TIMEOUT, is_done).await;
+    }
+
+    /// After [`Self::step_down`], waits briefly until the reachable servers know that this one stops. Otherwise they would
+    /// report a failure.
+    pub async fn announce_stop(&self) {
+        let is_known = || {
+            let Some(&since) = self.control.stopping_since.get() else { return false };
+            let verdict = self.verdict();
+            self.signals.peers.lock().iter().all(|(id, peer)| !verdict.reaches(*id) || peer.has_status_since(since))
+        };
+        let announcing = async {
+            while !is_known() {
+                runtime::sleep(ANNOUNCE_POLL_INTERVAL).await;
+            }
+        };
+        let _ = runtime::timeout(ANNOUNCE_TIMEOUT, announcing).await;
     }
 
     /// Describes a link that is too slow for elections, if there is one. The leader's lease and the timeouts

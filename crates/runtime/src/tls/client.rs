@@ -12,10 +12,10 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 
-use super::pem::{Pem, Source, provider};
+use super::TlsError;
+use super::pem::{Pem, Source, provider, validity};
 use super::stream::{Transport, into_connection};
 use super::verify::{AnyCertificate, ServerVerifier, describe, explain_handshake};
-use super::{TlsError, TlsInfo};
 use crate::{BoxFuture, Connection, Listener, Network};
 
 /// How a client uses TLS. By default it trusts the operating system's CAs and presents no certificate.
@@ -174,14 +174,18 @@ impl Network for TlsNetwork {
 /// Starts TLS on `connection` and accepts any certificate. It is for health probes, which send no secret and reach a
 /// server under an address that its certificate need not list.
 ///
+/// Also returns the last second at which the whole chain that the server has presented is valid, since the Unix epoch.
+///
 /// # Errors
 /// An I/O error, which may hold a [`TlsError`].
-pub async fn connect_unverified(connection: Connection) -> io::Result<Connection> {
+pub async fn connect_unverified(connection: Connection) -> io::Result<(Connection, u64)> {
     let mut config = client_config(Arc::new(RootCertStore::empty()), None)?;
     config.dangerous().set_certificate_verifier(Arc::new(AnyCertificate::new()));
-    let mut connection = handshake(Arc::new(config), "localhost", connection).await?;
-    connection.tls = Some(TlsInfo { certificate: None });
-    Ok(connection)
+    let peer = connection.peer.clone();
+    let stream = connect(Arc::new(config), "localhost", connection).await?;
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let valid_until = chain.iter().map(|certificate| validity(certificate).1).min().unwrap_or(u64::MAX);
+    Ok((into_connection(stream.into(), peer, None), valid_until))
 }
 
 /// Returns the host of `host:port`.
@@ -198,8 +202,16 @@ pub(super) fn server_name(host: &str) -> Result<ServerName<'static>, TlsError> {
 /// Starts TLS on `connection`, and verifies that the server's certificate is valid for `host`.
 pub(super) async fn handshake(config: Arc<ClientConfig>, host: &str, connection: Connection) -> io::Result<Connection> {
     let peer = connection.peer.clone();
-    let connecting = TlsConnector::from(config).connect(server_name(host)?, Transport::new(&[], connection));
-    let stream = connecting.await.map_err(explain_handshake)?;
+    let stream = connect(config, host, connection).await?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).map(|leaf| describe(leaf, true));
     Ok(into_connection(stream.into(), peer, certificate))
+}
+
+async fn connect(
+    config: Arc<ClientConfig>,
+    host: &str,
+    connection: Connection,
+) -> io::Result<tokio_rustls::client::TlsStream<Transport>> {
+    let connecting = TlsConnector::from(config).connect(server_name(host)?, Transport::new(&[], connection));
+    connecting.await.map_err(explain_handshake)
 }

@@ -16,6 +16,8 @@ mod client;
 mod client_verifier;
 mod error;
 #[cfg(feature = "tls")]
+mod expiry;
+#[cfg(feature = "tls")]
 mod pem;
 #[cfg(feature = "tls")]
 mod server;
@@ -29,9 +31,8 @@ mod verify;
 #[cfg(feature = "tls")]
 pub use self::{
     client::{ClientTls, TlsNetwork, connect_unverified},
-    server::{
-        CertificateLogin, ClientAuth, ClientFiles, Expiry, IdentityFiles, PeerFiles, ServerFiles, ServerTls, Trust,
-    },
+    expiry::{Expiry, ExpiryStage},
+    server::{CertificateLogin, ClientAuth, ClientFiles, IdentityFiles, PeerFiles, ServerFiles, ServerTls, Trust},
     verify::describe as describe_certificate,
 };
 pub use error::{CertificateProblem, TlsError};

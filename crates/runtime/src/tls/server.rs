@@ -26,6 +26,7 @@ use tokio_rustls::LazyConfigAcceptor;
 use super::certificate::server_flaw;
 use super::client::{client_config, handshake, host_of, server_name};
 use super::client_verifier::{self, ClientVerifier, PRESENTED};
+use super::expiry::Expiry;
 use super::pem::{Pem, Source, date, parse, provider, validity};
 use super::stream::{Transport, into_connection};
 use super::verify::{PeerVerifier, describe, explain, problem};
@@ -36,8 +37,7 @@ use crate::{Connection, Instant, WatchReceiver, WatchSender};
 const PEER_ALPN: &[u8] = b"restante-peer";
 /// How often the files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
-/// Warnings start this long before a certificate expires, or in the last quarter of its life if that is shorter.
-const EXPIRY_WARNING_SECONDS: u64 = 30 * 24 * 3600;
+/// How often a warning about a certificate's end is repeated.
 const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 /// Limits on reading from a connection whose handshake has failed.
 const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -103,17 +103,6 @@ pub struct ServerFiles {
     pub peers: Option<PeerFiles>,
 }
 
-/// When the certificates in one of a server's files expire.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Expiry {
-    /// The file's role: `server`, `client_ca`, `peer` or `peer_ca`.
-    pub role: &'static str,
-    /// The earliest expiry in the file, in seconds since the Unix epoch.
-    pub unix_seconds: u64,
-    valid_from: u64,
-    file: String,
-}
-
 /// What the files of a [`ServerFiles`] held at one time.
 #[derive(PartialEq, Eq)]
 struct Contents {
@@ -150,19 +139,16 @@ impl Contents {
     }
 
     fn expiries(&self) -> Result<Vec<Expiry>, TlsError> {
-        let mut files = Vec::new();
+        let mut expiries = Vec::new();
         for port in self.clients.values() {
-            files.push(("server", &port.identity.0));
-            files.extend(port.ca.as_ref().map(|ca| ("client_ca", ca)));
+            expiries.extend(Expiry::of_chain("server", &port.identity.0)?);
+            if let Some(ca) = &port.ca {
+                expiries.extend(Expiry::of_trusted("client_ca", ca)?);
+            }
         }
         if let Some(((certificate, _), ca)) = &self.peers {
-            files.extend([("peer", certificate), ("peer_ca", ca)]);
-        }
-        let mut expiries = Vec::new();
-        for (role, pem) in files {
-            let earliest = pem.certificates()?.iter().map(validity).min_by_key(|(_, until)| *until);
-            let (valid_from, unix_seconds) = earliest.unwrap_or_default();
-            expiries.push(Expiry { role, unix_seconds, valid_from, file: pem.origin.clone() });
+            expiries.extend(Expiry::of_chain("peer", certificate)?);
+            expiries.extend(Expiry::of_trusted("peer_ca", ca)?);
         }
         Ok(expiries)
     }
@@ -261,21 +247,6 @@ impl Loaded {
                 date(*unix_seconds)
             ))),
             None => Ok(()),
-        }
-    }
-
-    fn warn_of_expiry(&self) {
-        let now = crate::unix_millis() / 1000;
-        for (index, Expiry { file, valid_from, unix_seconds, .. }) in self.expiries.iter().enumerate() {
-            if self.expiries[..index].iter().any(|earlier| earlier.file == *file) {
-                continue;
-            }
-            let notice = EXPIRY_WARNING_SECONDS.min(unix_seconds.saturating_sub(*valid_from) / 4);
-            if now > *unix_seconds {
-                tracing::error!(file, expired = date(*unix_seconds), "a TLS certificate has expired; replace it");
-            } else if now + notice >= *unix_seconds {
-                tracing::warn!(file, expires = date(*unix_seconds), "a TLS certificate expires soon; replace it");
-            }
         }
     }
 }
@@ -395,12 +366,9 @@ impl ServerTls {
         leaves.any(|leaf| ParsedCertificate::try_from(leaf).is_ok_and(|leaf| verify_server_name(&leaf, &name).is_ok()))
     }
 
-    /// When the first certificate of each role expires.
+    /// When each certificate and CA that is in use expires.
     pub fn expiries(&self) -> Vec<Expiry> {
-        let mut expiries = self.loaded().expiries.clone();
-        expiries.sort_by_key(|expiry| (expiry.role, expiry.unix_seconds));
-        expiries.dedup_by_key(|expiry| expiry.role);
-        expiries
+        self.loaded().expiries.clone()
     }
 
     /// Reads the files again and returns whether they have changed. Open connections keep their keys. Blocks.
@@ -425,11 +393,15 @@ impl ServerTls {
     pub async fn watch_files(self) -> Infallible {
         let mut last_error = None;
         let mut warned_at = None::<Instant>;
+        let mut warned_of = Vec::new();
         self.loaded().warn_of_flaws();
         loop {
-            if warned_at.is_none_or(|at| crate::now() >= at + EXPIRY_WARNING_INTERVAL) {
+            let due = Expiry::due(self.expiries());
+            let stages = Vec::from_iter(due.iter().map(Expiry::stage));
+            if stages != warned_of || warned_at.is_none_or(|at| crate::now() >= at + EXPIRY_WARNING_INTERVAL) {
                 warned_at = Some(crate::now());
-                self.loaded().warn_of_expiry();
+                warned_of = stages;
+                due.iter().for_each(Expiry::log);
             }
             crate::sleep(RELOAD_INTERVAL).await;
             let tls = self.clone();

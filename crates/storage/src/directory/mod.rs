@@ -11,7 +11,7 @@
 //! admin-token     the hash of an admin token, from `restante auth recover` until it is installed
 //! log/            the write-ahead log
 //! checkpoint/     the state: the catalog `state.redb`, sorted files `<number>.sst` and message segments `<number>.msg`;
-//!                 also `has-object-store`, once the cluster has used an object store
+//!                 also the `ballast`, and `has-object-store` once the cluster has used an object store
 //! quarantine/     damaged data, kept for inspection
 //! setting-aside   the destination of a move to quarantine that is in progress
 //! ```

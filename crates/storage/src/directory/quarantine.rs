@@ -88,6 +88,7 @@ fn first_line(disk: &dyn Disk, path: &str) -> io::Result<String> {
 /// # Errors
 /// After an I/O error, call [`finish`] before any other use of the directory.
 pub fn move_all(disk: &dyn Disk, unix_ms: u64, reason: &str) -> io::Result<()> {
+    crate::ballast::discard(disk);
     finish(disk)?;
     disk.create_directory(DIRECTORY)?;
     disk.sync_directory("")?;

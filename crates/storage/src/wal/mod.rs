@@ -49,7 +49,7 @@ pub struct WalSettings {
     pub cache_bytes: u64,
     /// The shard that this WAL belongs to.
     pub shard: ShardId,
-    /// Bytes of disk space to keep free. Below this [`Wal::disk_full`] is true; below half of it no segment is created.
+    /// Bytes of disk space to keep free. Below this [`Wal::disk_full`] is true; below half of it no file is added.
     pub reserve_bytes: u64,
 }
 
@@ -352,6 +352,18 @@ impl Wal {
     /// sends, so that admitted sends and acks still fit. Resets when space is freed.
     pub fn disk_full(&self) -> bool {
         self.handle.shared.state.lock().full
+    }
+
+    /// Tells the WAL that its disk has `free_bytes`. By itself it looks only when it needs a segment, and so would not notice
+    /// that another program fills the disk.
+    pub fn observe_free_space(&self, free_bytes: u64) {
+        space::observe(&self.handle.shared, free_bytes);
+    }
+
+    /// Sets whether a full disk keeps the file of an obsolete segment for the next one. The WAL then goes on at any amount of
+    /// free space, as long as it is purged. Otherwise it stops at half of the reserve, which is the default.
+    pub fn set_recycling(&self, may_recycle: bool) {
+        self.handle.shared.state.lock().may_recycle = may_recycle;
     }
 
     /// Closes the WAL for all handles so that a new WAL can take over the directory. Pending writes are discarded

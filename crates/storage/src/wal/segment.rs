@@ -8,6 +8,9 @@
 //! tell an unwritten sector from a corrupt one. In a new file it is zeros. A reused file ends with a table that has the
 //! CRC of what each sector held before, and [`Segment::clear_stale`] turns such sectors into zeros. The table needs no
 //! checksum: a wrong entry can only make an unwritten sector look corrupt.
+//!
+//! On a full disk, a file is *recycled* instead: it is zeroed, and is then like a new one. That needs neither space for a table nor
+//! checksums, which are known only for the segments of this run.
 
 use std::io;
 use std::sync::Arc;
@@ -79,8 +82,8 @@ impl Segment {
 pub struct Retired {
     /// The number of that segment.
     pub number: u64,
-    /// The CRC of each sector that is not zeros.
-    pub checksums: Vec<u32>,
+    /// The CRC of each sector that is not zeros. `None` if the file is recycled.
+    pub checksums: Option<Vec<u32>>,
 }
 
 /// Returns the length of the file of a segment with `bytes` of space.
@@ -141,9 +144,13 @@ pub fn create(
         None => (temporary(number), OpenMode::CreateNew),
     };
     let initialize = || {
-        let segment = Segment { number, salt, bytes, is_reused: reused.is_some(), file: disk.open(&from, mode)? };
+        let checksums = reused.and_then(|reused| reused.checksums.as_ref());
+        let segment = Segment { number, salt, bytes, is_reused: checksums.is_some(), file: disk.open(&from, mode)? };
+        if reused.is_some() && checksums.is_none() {
+            zero(&*segment.file, bytes)?;
+        }
         segment.file.allocate(file_bytes(bytes, segment.is_reused))?;
-        if let Some(Retired { checksums, .. }) = reused {
+        if let Some(checksums) = checksums {
             segment.file.write_at(bytes, &checksums.iter().flat_map(|crc| crc.to_le_bytes()).collect::<Vec<_>>())?;
         }
         segment.file.write_at(0, &header(shard, &segment))?;
@@ -154,6 +161,17 @@ pub fn create(
     let segment = initialize().inspect_err(|_: &io::Error| drop(disk.remove(&from)))?;
     disk.sync_directory(DIRECTORY)?;
     Ok(segment)
+}
+
+/// Cuts `file` down to at most `bytes`, and overwrites the rest with zeros, so that it keeps its space.
+fn zero(file: &dyn File, bytes: u64) -> io::Result<()> {
+    const CHUNK_BYTES: usize = 1 << 20;
+    let bytes = bytes.min(file.len()?);
+    file.set_len(bytes)?;
+    let zeros = vec![0; CHUNK_BYTES.min(bytes as usize)];
+    (0..bytes)
+        .step_by(CHUNK_BYTES)
+        .try_for_each(|at| file.write_at(at, &zeros[..zeros.len().min((bytes - at) as usize)]))
 }
 
 fn header(shard: ShardId, segment: &Segment) -> [u8; HEADER_BYTES + 4] {

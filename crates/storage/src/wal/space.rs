@@ -33,7 +33,7 @@ const FREE_SPACE_PER_ENLARGED_SEGMENT: u64 = 64;
 /// failure.
 ///
 /// # Errors
-/// [`io::ErrorKind::StorageFull`] if less than half the reserve would remain, or any other I/O error.
+/// [`io::ErrorKind::StorageFull`] if less than half the reserve would remain and no file is recycled, or any other I/O error.
 pub fn create_segment(
     disk: &dyn Disk,
     settings: &WalSettings,
@@ -46,7 +46,8 @@ pub fn create_segment(
     let min_free = settings.reserve_bytes / 2;
     let bytes = bytes.next_multiple_of(SECTOR as u64);
     let free = disk.free_bytes()?;
-    if free < min_free.saturating_add(bytes) {
+    let is_recycled = reused.is_some_and(|reused| reused.checksums.is_none());
+    if free < min_free.saturating_add(bytes) && !is_recycled {
         // A copy-on-write file system needs free space to overwrite a file, so try again without it.
         if let Some(reused) = reused {
             segment::remove(disk, reused.number)?;
@@ -73,9 +74,16 @@ pub fn create_segment(
 
 /// Returns whether sends should be rejected. Half of the reserve remains for admitted sends and for the acks that free
 /// space.
-fn is_low(disk: &dyn Disk, settings: &WalSettings) -> bool {
+fn is_low(free: u64, settings: &WalSettings) -> bool {
     let one_more = (settings.reserve_bytes / 2).saturating_add(settings.segment_bytes);
-    disk.free_bytes().is_ok_and(|free| free < settings.reserve_bytes.max(one_more))
+    free < settings.reserve_bytes.max(one_more)
+}
+
+/// Starts the allocator if `free` bytes are too few. It checks for itself, and keeps doing so until the disk has space again.
+pub fn observe(shared: &Arc<Shared>, free: u64) {
+    if is_low(free, &shared.settings) {
+        start_allocator(shared);
+    }
 }
 
 /// Returns whether a disk that was not full at its last check can take a segment for `bytes`. That check only covers a
@@ -85,10 +93,11 @@ pub fn can_allocate(shared: &Shared, bytes: u64) -> bool {
         || !shared.disk.free_bytes().is_ok_and(|free| free < (shared.settings.reserve_bytes / 2).saturating_add(bytes))
 }
 
-/// Starts the task that checks free space and creates a spare segment.
+/// Starts the task that checks free space and creates a spare segment, unless it is running.
 pub fn start_allocator(shared: &Arc<Shared>) {
-    shared.state.lock().allocating = true;
-    runtime::spawn(run_allocator(shared.clone()));
+    if !std::mem::replace(&mut shared.state.lock().allocating, true) {
+        runtime::spawn(run_allocator(shared.clone()));
+    }
 }
 
 /// Requests a spare segment if there is none.
@@ -129,7 +138,7 @@ async fn preferred_bytes(shared: &Shared) -> u64 {
 async fn run_allocator(shared: Arc<Shared>) {
     loop {
         let preferred = preferred_bytes(&shared).await;
-        let mut reused = None;
+        let mut reused = None::<Retired>;
         let wanted = {
             let mut state = shared.state.lock();
             if state.closed || state.poisoned.is_some() {
@@ -147,12 +156,15 @@ async fn run_allocator(shared: Arc<Shared>) {
                 if bytes == shared.settings.segment_bytes {
                     reused = state.retired.pop();
                 }
+                if let Some(reused) = reused.as_mut().filter(|_| state.full && state.may_recycle) {
+                    reused.checksums = None;
+                }
                 (number, bytes, state.spare.take(), NewestMarker { newest, current })
             })
         };
         let salt = runtime::rng().next_u64();
         let task_shared = shared.clone();
-        let (created, low, reused) = runtime::blocking(move || {
+        let (created, low, mut reused) = runtime::blocking(move || {
             let ended = task_shared.released.read();
             if *ended {
                 return (Ok(None), false, None);
@@ -173,12 +185,12 @@ async fn run_allocator(shared: Arc<Shared>) {
                 )
             };
             let created = wanted.map(create).transpose();
-            (created, is_low(&*task_shared.disk, &task_shared.settings), reused)
+            (created, task_shared.disk.free_bytes().is_ok_and(|free| is_low(free, &task_shared.settings)), reused)
         })
         .await;
-        if let (Err(_), Some(reused)) = (&created, &reused) {
+        if let Some(reused) = reused.take_if(|_| created.is_err()) {
             // Removing the file may have failed too, and only the cleaner retries that.
-            shared.state.lock().obsolete.push_back(Obsolete { number: reused.number, checksums: None });
+            shared.state.lock().obsolete.push_back(reused.into());
             start_cleaner(&shared);
         }
         let (no_space, poison) = match &created {
@@ -195,9 +207,12 @@ async fn run_allocator(shared: Arc<Shared>) {
             state.no_space = no_space;
             if let Ok(Some(segment)) = created {
                 if segment.bytes == shared.settings.segment_bytes {
-                    let reused =
-                        reused.filter(|_| segment.is_reused).inspect(|_| runtime::probe(Probe::WalSegmentReused));
-                    let checksums = reused.map_or_else(|| vec![0; segment.bytes as usize / SECTOR], |it| it.checksums);
+                    if reused.as_ref().is_some_and(|reused| reused.checksums.is_none()) {
+                        runtime::probe(Probe::WalSegmentRecycled);
+                    }
+                    let checksums = reused.and_then(|reused| reused.checksums).filter(|_| segment.is_reused);
+                    let checksums = checksums.inspect(|_| runtime::probe(Probe::WalSegmentReused));
+                    let checksums = checksums.unwrap_or_else(|| vec![0; segment.bytes as usize / SECTOR]);
                     state.checksums.insert(segment.number, checksums);
                     if state.checksums.len() + state.retired.len() > REUSABLE_SEGMENTS_MAX {
                         state.checksums.pop_first();
@@ -239,7 +254,7 @@ async fn run_cleaner(shared: Arc<Shared>) {
     loop {
         let task_shared = shared.clone();
         let has_room = runtime::blocking(move || has_room_for_retired(&*task_shared.disk, &task_shared.settings)).await;
-        let (may_retire, mut obsolete) = {
+        let (keep, mut obsolete) = {
             let mut state = shared.state.lock();
             if state.closed || state.poisoned.is_some() || (state.obsolete.is_empty() && state.retired.is_empty()) {
                 state.cleaning = false;
@@ -247,10 +262,20 @@ async fn run_cleaner(shared: Arc<Shared>) {
             }
             let may_retire = has_room && runtime::now() < state.created_at + REUSE_TIMEOUT;
             let mut obsolete = std::mem::take(&mut state.obsolete);
+            // Another program could take the space of a removed file, and the WAL would be left without a next segment.
+            let needs_one = state.full && state.may_recycle && state.spare.is_none();
             if !may_retire {
-                obsolete.extend(state.retired.drain(..).map(|file| Obsolete { number: file.number, checksums: None }));
+                let kept = state.retired.len().min(needs_one.into());
+                obsolete.extend(state.retired.drain(kept..).map(Obsolete::from));
             }
-            (may_retire, obsolete)
+            let keep = if may_retire {
+                Keep::Reusable
+            } else if needs_one && state.retired.is_empty() {
+                Keep::One
+            } else {
+                Keep::Nothing
+            };
+            (keep, obsolete)
         };
         if obsolete.is_empty() {
             let _ = runtime::timeout(RETRY_INTERVAL, shared.garbage.notified()).await;
@@ -260,8 +285,7 @@ async fn run_cleaner(shared: Arc<Shared>) {
         let (cleaned, left, retired) = runtime::blocking(move || {
             let ended = task_shared.released.read();
             let mut retired = Vec::new();
-            let cleaned =
-                if *ended { Ok(()) } else { clean(&*task_shared.disk, may_retire, &mut obsolete, &mut retired) };
+            let cleaned = if *ended { Ok(()) } else { clean(&*task_shared.disk, keep, &mut obsolete, &mut retired) };
             (cleaned, obsolete, retired)
         })
         .await;
@@ -286,21 +310,28 @@ fn has_room_for_retired(disk: &dyn Disk, settings: &WalSettings) -> bool {
     disk.free_bytes().is_ok_and(|free| free >= needed)
 }
 
-/// Removes the `obsolete` segments in order. If `may_retire`, those that can be reused move to `retired` instead. After an
-/// error, the rest stay in `obsolete`.
-fn clean(
-    disk: &dyn Disk,
-    may_retire: bool,
-    obsolete: &mut VecDeque<Obsolete>,
-    retired: &mut Vec<Retired>,
-) -> io::Result<()> {
-    while let Some(&mut Obsolete { number, ref mut checksums }) = obsolete.front_mut() {
-        match checksums.take().filter(|_| may_retire) {
-            Some(checksums) => {
-                segment::retire(disk, number)?;
-                retired.push(Retired { number, checksums });
-            }
-            None => segment::remove(disk, number)?,
+/// Which files of obsolete segments are retired rather than removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Keep {
+    /// All whose checksums are known.
+    Reusable,
+    /// The first that can be recycled.
+    One,
+    Nothing,
+}
+
+/// Removes the `obsolete` segments in order, or moves them to `retired`. After an error, the rest stay in `obsolete`.
+fn clean(disk: &dyn Disk, keep: Keep, obsolete: &mut VecDeque<Obsolete>, retired: &mut Vec<Retired>) -> io::Result<()> {
+    while let Some(segment) = obsolete.front_mut() {
+        let number = segment.number;
+        // After a failed attempt, the file may have either name.
+        let is_recyclable = std::mem::take(&mut segment.is_recyclable);
+        let checksums = segment.checksums.take().filter(|_| keep == Keep::Reusable);
+        if checksums.is_some() || (keep == Keep::One && is_recyclable && retired.is_empty()) {
+            segment::retire(disk, number)?;
+            retired.push(Retired { number, checksums });
+        } else {
+            segment::remove(disk, number)?;
         }
         obsolete.pop_front();
     }

@@ -69,6 +69,15 @@ pub struct Obsolete {
     pub number: u64,
     /// The CRC of each sector, if the file can be reused.
     pub checksums: Option<Vec<u32>>,
+    /// Whether the file still has the name of a segment, and nothing reads it.
+    pub is_recyclable: bool,
+}
+
+impl From<Retired> for Obsolete {
+    /// A retired file that is not needed any more.
+    fn from(file: Retired) -> Self {
+        Self { number: file.number, checksums: None, is_recyclable: false }
+    }
 }
 
 /// The WAL's mutable state.
@@ -95,6 +104,8 @@ pub struct State {
     pub checksums: BTreeMap<u64, Vec<u32>>,
     /// The files that await reuse.
     pub retired: Vec<Retired>,
+    /// See [`super::Wal::set_recycling`].
+    pub may_recycle: bool,
     /// When the last segment was created.
     pub created_at: Instant,
     /// The cleaner task is running.
@@ -148,7 +159,7 @@ impl State {
         // A read that is still running would take the next segment's data for damage.
         let is_unread = self.segments.remove(&number).is_some_and(|segment| Arc::strong_count(&segment.file) == 1);
         let checksums = self.checksums.remove(&number).filter(|_| is_unread);
-        self.obsolete.push_back(Obsolete { number, checksums });
+        self.obsolete.push_back(Obsolete { number, checksums, is_recyclable: is_unread });
     }
 
     /// Fails if the WAL is poisoned.

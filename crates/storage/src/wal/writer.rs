@@ -72,6 +72,7 @@ pub async fn open(disk: Arc<dyn Disk>, mut settings: WalSettings) -> Result<Arc<
         obsolete: VecDeque::new(),
         checksums: BTreeMap::new(),
         retired: Vec::new(),
+        may_recycle: false,
         created_at: runtime::now(),
         cleaning: false,
         wanted_bytes: 0,

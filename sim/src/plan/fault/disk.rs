@@ -87,7 +87,12 @@ impl Files {
     pub fn include(self, path: &str) -> bool {
         match self {
             Self::Log => path.starts_with("log/"),
-            Self::Checkpoint => path.starts_with("checkpoint/") && !Self::Messages.include(path),
+            // Nothing reads the ballast, so it cannot be damaged.
+            Self::Checkpoint => {
+                path.starts_with("checkpoint/")
+                    && !Self::Messages.include(path)
+                    && path != restante_storage::BALLAST_FILE
+            }
             Self::Messages => path.starts_with("checkpoint/") && path.ends_with(".msg"),
             Self::Identity => path == "identity" || path == "manifest",
             Self::Any => [Self::Log, Self::Checkpoint, Self::Messages, Self::Identity]

@@ -184,8 +184,9 @@ pub(super) fn idle_period(plan: &mut Plan, rng: &mut SeededRng) {
 
 /// On a full disk, the last WAL segment must hold all commands in flight and still have space for votes, as it does with
 /// the shipped sizes. Those commands are the servers' pending bytes plus one frame per connection.
-pub(super) fn space_for_full_disks(plan: &mut Plan, _: &mut SeededRng) {
+pub(super) fn space_for_full_disks(plan: &mut Plan, rng: &mut SeededRng) {
     if plan.fills_disks() {
+        vary(rng, &mut plan.mix.ballast_kib, 0.6, &[3 << 10, 7 << 10]);
         plan.mix.max_pending_bytes = plan.mix.max_pending_bytes.min(16 << 10);
         let largest = if plan.mix.large_payloads > 0 { plan.mix.max_payload } else { *plan.payload.end() };
         let frames = u64::from(plan.clients) * 5 * (largest + 500);

@@ -107,7 +107,7 @@ pub(super) fn full_disk(plan: &mut Plan, rng: &mut SeededRng) {
         // After a restart, the server receives all missed entries at once.
         plan.schedule(at, lasts / 2, HostFault::Bounce(server));
     }
-    // The WAL notices a full disk only when it needs a new segment.
+    // Large payloads use up the WAL's segments.
     plan.payload = *plan.payload.start()..=(*plan.payload.end()).max(4000);
 }
 

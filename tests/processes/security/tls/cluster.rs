@@ -117,6 +117,12 @@ impl SecureCluster {
         self.children.remove(name).expect("the server runs").kill();
     }
 
+    /// Stops a server with SIGTERM.
+    #[track_caller]
+    pub fn stop(&mut self, name: &str) {
+        assert!(self.children.remove(name).expect("the server runs").stop().success(), "{}", self.log(name));
+    }
+
     /// Removes the settings that start with any of `prefixes` from a server's config file.
     pub fn remove_settings(&self, name: &str, prefixes: &[&str]) {
         let path = format!("servers/{name}/restante.toml");

@@ -1,6 +1,7 @@
 //! TLS, mutual TLS between servers, and the commands that set them up.
 
 pub mod cluster;
+mod expiry;
 mod listeners;
 
 use std::fs;

@@ -101,8 +101,10 @@ fn leadership(survey: &Survey, view: &ClusterView) -> Option<Problem> {
 /// The problem that follows from a server's state, unless the server reports it itself.
 fn server_problem(survey: &Survey, view: &ClusterView, server: &ServerView) -> Option<Problem> {
     let ServerView { name, address, .. } = server;
-    let has_explained =
-        survey.report_of(name).is_some_and(|report| report.problems.iter().any(|it| it.severity > Info));
+    // A warning of what is yet to fail explains nothing.
+    let is_cause =
+        |it: &Problem| it.severity > Info && !["disk_low", "certificate_expiring"].contains(&it.code.as_str());
+    let has_explained = survey.report_of(name).is_some_and(|report| report.problems.iter().any(is_cause));
     let (severity, code, message, action) = match server.state {
         ServerState::Unreachable => {
             let listed = row_of(survey.listed(), name).and_then(|row| row.problem.as_ref());

@@ -132,6 +132,43 @@ fn disk_is_full_below_the_reserve_and_half_of_it_stays_free() {
 }
 
 #[test]
+fn wal_goes_on_in_its_own_files_while_another_program_takes_all_space() {
+    TestRuntime::install(2);
+    let disk = FaultDisk::new();
+    // The marker of the newest segment needs a little space, which the ballast provides in a server.
+    let take_all = || {
+        let used: usize = disk.files().values().map(Vec::len).sum();
+        disk.faults(|faults| faults.capacity = Some(faults.capacity.unwrap_or(u64::MAX).min(used as u64 + 512)));
+    };
+    let pause = || runtime::sleep(std::time::Duration::from_millis(1));
+    let last = 8 * SEGMENT / 1500;
+    run(async {
+        let log = open(&disk, SEGMENT).await.unwrap();
+        append(&log, vec![entry(1, 1500)]).await.unwrap();
+        while log.bytes_on_disk() < 2 * SEGMENT {
+            pause().await;
+        }
+        take_all();
+        log.observe_free_space(disk.free_bytes().unwrap());
+        while !log.disk_full() {
+            pause().await;
+        }
+        log.set_recycling(true);
+        for index in 2..=last {
+            append(&log, vec![entry(index, 1500)]).await.unwrap();
+            pause().await;
+            log.purge(index - 1).await.unwrap();
+            pause().await;
+            take_all();
+        }
+    });
+    run(async {
+        let log = open(&disk.kill(), SEGMENT).await.unwrap();
+        assert_eq!(all(&log).await.unwrap(), [entry(last, 1500)]);
+    });
+}
+
+#[test]
 fn append_rejected_on_full_disk_is_not_written() {
     TestRuntime::install(2);
     let disk = FaultDisk::new();
