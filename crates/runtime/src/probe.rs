@@ -269,8 +269,8 @@ probes! {
     AppendTimedOut,
     /// Entries or a commit index were sent to a follower after a delay, because nothing waited for them.
     AppendDeferred,
-    /// openraft confirmed a read before a quorum had acked an append that was sent after it.
-    ReadAwaitedLaterAcks,
+    /// A server could not confirm a read, because no quorum accepted it as the leader.
+    ReadNotConfirmed,
     /// A follower could not open its connection for ReadIndex.
     ReadIndexDialFailed,
     /// A follower could not open the connection for a request to the leader.
@@ -293,8 +293,8 @@ probes! {
     SnapshotCutShort,
     /// Neither a reply nor a keepalive followed a snapshot that was sent in full.
     SnapshotReplyTimedOut,
-    /// A received snapshot ended at an entry that this server's log has.
-    SnapshotAlreadyInLog,
+    /// A received snapshot ended before this server's log does.
+    SnapshotEndedBeforeLog,
     /// The clients of a server that is up, but does not serve, were reassigned.
     ClientsReassignedFromUnservingServer,
     /// A server that has not been added to the cluster sent a client elsewhere.

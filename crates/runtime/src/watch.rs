@@ -61,7 +61,7 @@ impl<T> WatchSender<T> {
     /// # Errors
     /// [`WatchClosed`] if there is no receiver. The value is then unchanged.
     pub fn send(&self, value: T) -> Result<(), WatchClosed> {
-        if self.0.signal.lock().receivers == 0 {
+        if self.is_closed() {
             return Err(WatchClosed);
         }
         self.send_if_modified(|current| {
@@ -69,6 +69,11 @@ impl<T> WatchSender<T> {
             true
         });
         Ok(())
+    }
+
+    /// Whether all receivers have been dropped.
+    pub fn is_closed(&self) -> bool {
+        self.0.signal.lock().receivers == 0
     }
 
     /// Runs `modify` on the value, wakes all receivers if it returns `true`, and returns its result.

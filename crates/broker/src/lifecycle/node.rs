@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use openraft::errors::Fatal;
 use openraft_rt::watch::WatchReceiver as _;
-use openraft_rt_sim::SimWatchReceiver as RaftWatchReceiver;
 use parking_lot::Mutex;
 use restante_object_format::Store;
 use restante_proto::{ErrorCode, Origin};
@@ -41,7 +40,7 @@ use crate::object_store::run_object_store;
 use crate::pool::FairPool;
 use crate::raft;
 use crate::raft::{
-    AddressBook, LocalClock, LocalServer, LogStore, NetworkFactory, Raft, StateMachineHandle, StateStore, TypeConfig,
+    AddressBook, LocalClock, LocalServer, LogStore, NetworkFactory, Raft, StateMachineHandle, StateStore,
 };
 use crate::recovery::RecoveredState;
 use crate::registry::SessionRegistry;
@@ -341,7 +340,7 @@ impl Node {
 }
 
 /// Waits for Raft's metrics to change, rate-limited because they change several times per entry.
-async fn next_state(states: &mut RaftWatchReceiver<openraft::RaftMetrics<TypeConfig>>) {
+async fn next_state(states: &mut raft::MetricsReceiver) {
     runtime::sleep(HEALTH_CHECK_DELAY).await;
     // An error means that Raft has stopped, which the last metrics also show.
     let _ = states.changed().await;

@@ -91,9 +91,8 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
                     is_slow.then(|| LogStore::durable_vote(&replica.wal))?
                 },
             };
-            let gate = replica.snapshots.clone();
             let clock = replica.clock.local.clone();
-            serve_raft(replica.raft.clone(), link, &replica.signals, gate, clock, checks).await
+            serve_raft(replica.raft.clone(), link, &replica.signals, clock, checks).await
         }
         Purpose::Status => serve_status(&node.replica, &hello, link).await,
         Purpose::Snapshot => receive_snapshot(&node.replica, &hello.name, link).await,

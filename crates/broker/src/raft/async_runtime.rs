@@ -5,13 +5,10 @@ use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::time::Duration;
 
-use openraft_rt::{AsyncRuntime, Instant as _, OptionalSend};
+use openraft_rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
+use openraft_rt::{AsyncRuntime, Instant as _, OptionalSend, OptionalSync};
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot};
 use restante_runtime as runtime;
-
-/// Added to the timeouts that openraft puts around its RPCs. They are fixed at the start and tied to the leader's lease, so
-/// the network applies its own, which follow the measured disks and links.
-const RPC_TIMEOUT_EXTENSION: Duration = Duration::from_secs(60);
 
 /// The [`AsyncRuntime`] in openraft's type configuration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,8 +23,7 @@ impl AsyncRuntime for RaftRuntime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = runtime::RuntimeRng;
     type Mpsc = TokioMpsc;
-    // Unlike tokio's watch channel, this one wakes receivers in a deterministic order.
-    type Watch = openraft_rt_sim::SimWatch;
+    type Watch = RaftWatch;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 
@@ -48,7 +44,7 @@ impl AsyncRuntime for RaftRuntime {
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        runtime::timeout(duration + RPC_TIMEOUT_EXTENSION, future)
+        runtime::timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
@@ -76,6 +72,80 @@ impl AsyncRuntime for RaftRuntime {
     }
 }
 
+/// openraft's watch channel, over [`runtime::watch`]. tokio's would wake the receivers in a random order.
+#[derive(Debug)]
+pub struct RaftWatch;
+
+/// The sending half of a [`RaftWatch`].
+#[derive(Debug)]
+pub struct RaftWatchSender<T>(runtime::WatchSender<T>);
+
+/// The receiving half of one of openraft's watch channels.
+#[derive(Debug)]
+pub struct RaftWatchReceiver<T>(runtime::WatchReceiver<T>);
+
+impl Watch for RaftWatch {
+    type Sender<T: OptionalSend + OptionalSync> = RaftWatchSender<T>;
+    type Receiver<T: OptionalSend + OptionalSync> = RaftWatchReceiver<T>;
+    type Ref<'a, T: OptionalSend + 'a> = runtime::WatchRef<'a, T>;
+
+    fn channel<T: OptionalSend + OptionalSync>(value: T) -> (RaftWatchSender<T>, RaftWatchReceiver<T>) {
+        let (sender, receiver) = runtime::watch(value);
+        (RaftWatchSender(sender), RaftWatchReceiver(receiver))
+    }
+}
+
+impl<T> Clone for RaftWatchSender<T> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<T: OptionalSend + OptionalSync> WatchSender<RaftWatch, T> for RaftWatchSender<T> {
+    fn send(&self, value: T) -> Result<(), SendError<T>> {
+        if self.0.is_closed() {
+            return Err(SendError(value));
+        }
+        self.0.send_if_modified(|current| {
+            *current = value;
+            true
+        });
+        Ok(())
+    }
+
+    fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
+        self.0.send_if_modified(modify)
+    }
+
+    fn borrow_watched(&self) -> runtime::WatchRef<'_, T> {
+        self.0.borrow_watched()
+    }
+
+    fn subscribe(&self) -> RaftWatchReceiver<T> {
+        RaftWatchReceiver(self.0.subscribe())
+    }
+}
+
+impl<T> Clone for RaftWatchReceiver<T> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<T: OptionalSend + OptionalSync> WatchReceiver<RaftWatch, T> for RaftWatchReceiver<T> {
+    async fn changed(&mut self) -> Result<(), RecvError> {
+        self.0.changed().await.map_err(|_| RecvError(()))
+    }
+
+    fn borrow_watched(&self) -> runtime::WatchRef<'_, T> {
+        self.0.borrow_watched()
+    }
+
+    fn borrow_and_update(&mut self) -> runtime::WatchRef<'_, T> {
+        self.0.borrow_and_update()
+    }
+}
+
 /// A reading of [`runtime::now`], as openraft's instant type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RaftInstant(pub(crate) runtime::Instant);
@@ -83,6 +153,14 @@ pub struct RaftInstant(pub(crate) runtime::Instant);
 impl openraft_rt::Instant for RaftInstant {
     fn now() -> Self {
         Self(runtime::now())
+    }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_add(duration).map(Self)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_sub(duration).map(Self)
     }
 }
 

@@ -11,11 +11,11 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 
 use super::failure::StorageFailure;
+use super::format::{Encodable, decode, encode};
 use super::messages;
 use super::state_machine::{StateMachineHandle, StateStore};
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use crate::config::batch_limits::BatchLimits;
-use restante_proto::wire::frame::encode;
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_runtime::event::{self, EntryRun, Event};
@@ -134,8 +134,8 @@ fn observe_append(entries: &[Entry]) {
     }
 }
 
-fn get<T: serde::de::DeserializeOwned>(log: &Wal, key: MetaKey) -> io::Result<Option<T>> {
-    log.get(key).map(|bytes| super::link::decode_payload(&bytes)).transpose()
+fn get<T: Encodable>(log: &Wal, key: MetaKey) -> io::Result<Option<T>> {
+    log.get(key).map(|bytes| decode(&bytes)).transpose()
 }
 
 fn invalid(error: messages::BadMessage) -> io::Error {

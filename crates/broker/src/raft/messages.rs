@@ -5,16 +5,19 @@ mod golden;
 
 use bytes::{Bytes, BytesMut};
 use openraft::EntryPayload;
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, ConflictHint};
 use serde::{Deserialize, Serialize};
 
+use super::clock::ClockReading;
+use super::format::{self, Encodable as _, Encoded};
 use super::types::{Entry, EntryBody, LogId, Membership, Payload, SnapshotMeta, TypeConfig, Vote};
-use restante_proto::wire::frame;
+use restante_proto::wire::{frame, peer};
 use restante_storage::WalEntry;
 
 /// An entry without its body.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct EntryHead {
+    #[serde(with = "format")]
     id: LogId,
     kind: EntryKind,
     /// The body's length in bytes.
@@ -25,32 +28,94 @@ pub(super) struct EntryHead {
 enum EntryKind {
     Blank,
     Normal,
-    Membership(Membership),
+    Membership(#[serde(with = "format")] Membership),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 struct AppendHead {
+    #[serde(with = "format")]
     vote: Vote,
+    #[serde(with = "format")]
     previous: Option<LogId>,
+    #[serde(with = "format")]
     committed: Option<LogId>,
     entries: Vec<EntryHead>,
 }
 
-/// A follower's response to an append. Its frame also carries a [`super::ClockReading`].
+/// The start of a follower's response to an append. See [`put_append_reply`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum AppendReply {
     /// The log is durable up to this entry.
-    Appended(Option<LogId>),
+    Appended(#[serde(with = "format")] Option<LogId>),
     /// The follower's log conflicts at this entry.
-    Conflict(LogId),
+    Conflict(#[serde(with = "format")] LogId),
     /// The follower has seen a higher vote.
-    HigherVote(Vote),
+    HigherVote(#[serde(with = "format")] Vote),
+}
+
+/// Writes the response to an append: an [`AppendReply`], the follower's `clock`, and any hint about its log.
+///
+/// With the hint, the leader finds the end of a conflicting log without a search. Release 0.3 sends none, and ignores it.
+pub(super) fn put_append_reply(buffer: &mut BytesMut, result: &AppendResult<TypeConfig>, clock: ClockReading) {
+    let (reply, hint) = match result {
+        Ok(id) => (AppendReply::Appended(*id), None),
+        Err(AppendError::Conflict { log_id, hint }) => (AppendReply::Conflict(*log_id), hint.as_ref()),
+        Err(AppendError::HigherVote(vote)) => (AppendReply::HigherVote(*vote), None),
+    };
+    let hint = hint.map(|hint| frame::encode(&Vec::from_iter(hint.log_ids.iter().map(LogId::to_format))));
+    frame::put(buffer, peer::APPEND_REPLY, &(reply, clock), &hint.unwrap_or_default());
+}
+
+/// Decodes the payload that [`put_append_reply`] has written.
+pub(super) fn take_append_reply(payload: &[u8]) -> Result<(AppendResult<TypeConfig>, ClockReading), BadMessage> {
+    let ((reply, clock), rest) = frame::decode(payload)?;
+    let result = match reply {
+        AppendReply::Appended(id) => Ok(id),
+        AppendReply::Conflict(log_id) if rest.is_empty() => Err(AppendError::Conflict { log_id, hint: None }),
+        AppendReply::Conflict(log_id) => {
+            let (ids, _) = frame::take::<Vec<Encoded<LogId>>>(rest)?;
+            let hint = ConflictHint::new(ids.into_iter().map(|Encoded(id)| id).collect());
+            Err(AppendError::Conflict { log_id, hint: Some(hint) })
+        }
+        AppendReply::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+    };
+    Ok((result, clock))
+}
+
+/// A request for a vote or a pre-vote.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct VoteRequest {
+    #[serde(with = "format")]
+    pub vote: Vote,
+    /// The candidate's last entry.
+    #[serde(with = "format")]
+    pub last: Option<LogId>,
+    /// Whether the leader of the previous term has asked the candidate to take over.
+    pub is_transfer: bool,
+}
+
+impl VoteRequest {
+    pub fn new(request: &openraft::raft::VoteRequest<TypeConfig>) -> Self {
+        Self { vote: request.vote, last: request.last_log_id, is_transfer: request.leadership_transfer_from.is_some() }
+    }
+
+    /// Converts the request for a voter whose current vote is `own`.
+    ///
+    /// openraft lets a transfer override only the lease of the leader that began it. A successor campaigns in the next term,
+    /// and a term has one leader, so the request need not name that leader.
+    pub fn for_voter(self, own: Vote) -> openraft::raft::VoteRequest<TypeConfig> {
+        let follows_predecessor = own.committed && self.vote.leader_id.term.checked_sub(1) == Some(own.leader_id.term);
+        let leadership_transfer_from = (self.is_transfer && follows_predecessor).then_some(own);
+        openraft::raft::VoteRequest { vote: self.vote, last_log_id: self.last, leadership_transfer_from }
+    }
 }
 
 /// The first frame of a snapshot. Like the chunks it carries a checksum, because its contents are persisted.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct SnapshotBegin {
+    #[serde(with = "format")]
     vote: Vote,
+    #[serde(with = "format")]
     meta: SnapshotMeta,
     crc: u32,
 }
@@ -63,7 +128,7 @@ impl SnapshotBegin {
     }
 
     fn checksum(vote: &Vote, meta: &SnapshotMeta) -> u32 {
-        crc32c::crc32c(&frame::encode(&(vote, meta)))
+        crc32c::crc32c(&frame::encode(&(vote.to_format(), meta.to_format())))
     }
 
     /// Returns the snapshot's metadata without verifying it. For diagnostics only.
@@ -167,7 +232,18 @@ pub(super) fn take_append(payload: &Bytes) -> Result<AppendEntriesRequest<TypeCo
 mod tests {
     use super::*;
     use crate::raft::restored_at;
-    use restante_proto::wire::peer;
+
+    #[test]
+    fn transfer_overrides_only_the_lease_of_the_previous_term() {
+        let request = VoteRequest { vote: Vote::new(6, 2), last: None, is_transfer: true };
+        let predecessor = Vote::new_committed(5, 1);
+        assert_eq!(request.for_voter(predecessor).leadership_transfer_from, Some(predecessor));
+        for other in [Vote::new_committed(4, 1), Vote::new_committed(6, 3), Vote::new(5, 1)] {
+            assert_eq!(request.for_voter(other).leadership_transfer_from, None, "{other}");
+        }
+        let election = VoteRequest { is_transfer: false, ..request };
+        assert_eq!(election.for_voter(predecessor).leadership_transfer_from, None);
+    }
 
     #[test]
     fn small_body_does_not_pin_its_frame() {

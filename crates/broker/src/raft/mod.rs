@@ -10,6 +10,7 @@ mod divergence;
 mod failure;
 #[cfg(test)]
 pub(crate) mod fixtures;
+pub(crate) mod format;
 mod identity;
 pub mod link;
 mod log_store;
@@ -27,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use addresses::AddressBook;
+pub use async_runtime::RaftWatchReceiver;
 pub use clock::{ClockReading, LocalClock};
 pub use divergence::{Comparison, Finding, Location};
 pub use failure::{FailureCause, StorageFailure};
@@ -50,14 +52,13 @@ pub fn config(election_timeout: (Duration, Duration)) -> Result<Arc<openraft::Co
         // The controller triggers heartbeats and elections, so openraft uses this interval only as the timeout
         // of a heartbeat.
         enable_tick: false,
+        enable_elect: false,
         heartbeat_interval: election_timeout.0.as_millis() as u64 / 2,
         election_timeout_min: election_timeout.0.as_millis() as u64,
         election_timeout_max: election_timeout.1.as_millis() as u64,
         // The maintenance loop triggers snapshots and purges, because it counts bytes and openraft counts entries.
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        // Never prefer a snapshot while the log still has the entries that a follower needs.
-        replication_lag_threshold: u64::MAX / 4,
         // An entry is already a batch of up to 4 MiB, and three fit in a frame.
         max_payload_entries: 3,
         max_append_entries: Some(64),
@@ -69,7 +70,7 @@ pub fn config(election_timeout: (Duration, Duration)) -> Result<Arc<openraft::Co
         // count it as having them and retry later entries in a tight loop. Once caught up, that server learns from the
         // address announcer that its peers know a later boot of it.
         allow_log_reversion: Some(true),
-        backoff: "20ms 40ms 80ms ...500ms".to_owned(),
+        backoff: Some("20ms 40ms 80ms ...500ms".to_owned()),
         ..openraft::Config::default()
     };
     config.validate().map(Arc::new).map_err(|e| e.to_string())

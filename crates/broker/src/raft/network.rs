@@ -19,18 +19,18 @@ use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::network::{
     Backoff, NetBackoff, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RaftNetworkFactory,
 };
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendResult, VoteRequest, VoteResponse};
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 
 use self::deferral::{Deferral, Demand};
 use super::addresses::AddressBook;
-use super::clock::ClockReading;
 use super::failure::StorageFailure;
+use super::format::Encoded;
 use super::identity::LocalServer;
 use super::link::{LinkError, PeerLink, transfer_time};
-use super::messages::{self, AppendReply};
+use super::messages;
 use super::signals::Signals;
 use super::timeout::timeout_with_allowance;
 use super::types::{LogId, Member, MetricsReceiver, TypeConfig};
@@ -226,8 +226,8 @@ impl NetVote<TypeConfig> for PeerNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let response: VoteResponse<TypeConfig> =
-            self.request(peer::VOTE, &rpc, peer::VOTE_REPLY, option.hard_ttl()).await?;
+        let Encoded::<VoteResponse<TypeConfig>>(response) =
+            self.request(peer::VOTE, &messages::VoteRequest::new(&rpc), peer::VOTE_REPLY, option.hard_ttl()).await?;
         let is_rival = response.vote.leader_id.voted_for == self.target && !response.vote.committed;
         self.shared
             .signals
@@ -240,8 +240,9 @@ impl NetVote<TypeConfig> for PeerNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let response: VoteResponse<TypeConfig> =
-            self.request(peer::PRE_VOTE, &rpc, peer::VOTE_REPLY, option.hard_ttl()).await?;
+        let Encoded::<VoteResponse<TypeConfig>>(response) = self
+            .request(peer::PRE_VOTE, &messages::VoteRequest::new(&rpc), peer::VOTE_REPLY, option.hard_ttl())
+            .await?;
         let grant = response.vote_granted.then(|| (rpc.vote.leader_id.term, runtime::now()));
         self.shared.signals.update_peer(self.target, |peer| peer.pre_vote = grant);
         Ok(response)
@@ -254,11 +255,13 @@ impl NetTransferLeader<TypeConfig> for PeerNetwork {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.request(peer::TRANSFER, &req, peer::TRANSFER_REPLY, option.hard_ttl()).await
+        let Encoded(response) =
+            self.request(peer::TRANSFER, &Encoded(req), peer::TRANSFER_REPLY, option.hard_ttl()).await?;
+        Ok(response)
     }
 }
 
-type Reply = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type Reply = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 impl NetStreamAppend<TypeConfig> for PeerNetwork {
     fn stream_append<'s, S>(
@@ -364,7 +367,6 @@ fn is_of_term(id: Option<LogId>, term: u64) -> bool {
 /// An append that awaits its reply.
 #[derive(Debug, Clone, Copy)]
 struct InFlight {
-    term: u64,
     since: Instant,
     /// When the append times out.
     deadline: Instant,
@@ -468,8 +470,7 @@ where
         self.is_writing = false;
         if is_awaited {
             let deadline = runtime::now() + APPEND_TIMEOUT + allowance;
-            let term = request.vote.leader_id.term;
-            self.in_flight.push_back(InFlight { term, since, deadline, bytes: bytes as u64 });
+            self.in_flight.push_back(InFlight { since, deadline, bytes: bytes as u64 });
         }
         self.has_sent_entries |= !request.entries.is_empty();
         Ok(())
@@ -480,7 +481,7 @@ where
         let Some(abandoned) = self.abandoned.as_mut().filter(|_| frame.kind == peer::APPEND_REPLY) else {
             return false;
         };
-        if let Ok((_, clock)) = super::link::decode_payload::<(AppendReply, ClockReading)>(&frame.payload) {
+        if let Ok((_, clock)) = messages::take_append_reply(&frame.payload) {
             self.network.shared.signals.record_clock(self.network.target, clock, abandoned.since);
         }
         abandoned.responses -= 1;
@@ -500,35 +501,20 @@ where
                 super::link::decode_payload(&frame.payload).unwrap_or_else(|_| "an unexpected frame".to_owned());
             return Err(network(&io::Error::new(io::ErrorKind::ConnectionAborted, text)));
         }
-        let (reply, clock): (AppendReply, ClockReading) =
-            super::link::decode_payload(&frame.payload).map_err(|e| network(&e))?;
+        let (reply, clock) = messages::take_append_reply(&frame.payload).map_err(|e| network(&e))?;
         // A rejection may answer a commit-only update, whose sending time is not recorded.
-        let signals = &self.network.shared.signals;
-        let target = self.network.target;
-        match (self.in_flight.pop_front(), &reply) {
-            (Some(request), AppendReply::Appended(id)) => {
-                let reply_time = runtime::now().saturating_duration_since(request.since);
-                self.deferral.on_ack(id.map_or(0, |id| id.index), reply_time);
-                signals.record_clock(target, clock, request.since);
-                signals.record_ack(target, request.term, request.since);
-            }
-            (Some(request), AppendReply::Conflict(_)) if !self.has_sent_entries => {
-                signals.record_ack(target, request.term, request.since);
-            }
-            _ => {}
+        if let (Some(request), Ok(id)) = (self.in_flight.pop_front(), &reply) {
+            let reply_time = runtime::now().saturating_duration_since(request.since);
+            self.deferral.on_ack(id.map_or(0, |id| id.index), reply_time);
+            self.network.shared.signals.record_clock(self.network.target, clock, request.since);
         }
         let overdue = self.network.shared.overdue_purge_index.load(Ordering::Relaxed);
-        Ok(match reply {
-            AppendReply::Appended(Some(id))
-                if self.has_sent_entries && id.index < overdue && self.network.last_dropped_for != overdue =>
-            {
-                self.network.last_dropped_for = overdue;
-                return Err(network(&io::Error::other("the follower is too far behind; switching to a snapshot")));
-            }
-            AppendReply::Appended(id) => Ok(id),
-            AppendReply::Conflict(id) => Err(StreamAppendError::Conflict(id)),
-            AppendReply::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
-        })
+        let delays_purge = self.has_sent_entries && matches!(reply, Ok(Some(id)) if id.index < overdue);
+        if delays_purge && self.network.last_dropped_for != overdue {
+            self.network.last_dropped_for = overdue;
+            return Err(network(&io::Error::other("the follower is too far behind; switching to a snapshot")));
+        }
+        Ok(reply)
     }
 }
 

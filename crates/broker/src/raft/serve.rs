@@ -10,15 +10,13 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures::{FutureExt, StreamExt};
 use openraft::errors::{Fatal, RaftError};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteResponse};
 use openraft_rt::watch::WatchReceiver as _;
-use tokio::sync::RwLock;
 
 use super::clock::LocalClock;
+use super::format::{self, Encoded};
 use super::link::{FrameReader, PeerLink, decode_payload};
-use super::messages::{self, AppendReply, SnapshotBegin};
+use super::messages::{self, SnapshotBegin, VoteRequest};
 use super::signals::Signals;
 use super::state_machine::{SnapshotData, StateStore};
 use super::types::{Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
@@ -55,18 +53,16 @@ pub struct AdmissionChecks<R, F, M, S> {
     pub vote_on_slow_disk: S,
 }
 
-/// Orders the snapshots that a server receives among each other, and against its appends.
+/// Orders the snapshots that a server receives.
 #[derive(Debug)]
 pub struct SnapshotGate {
     /// The term and serial number of the only transfer that may continue.
     latest: WatchSender<(u64, u64)>,
-    /// Locked for writing while a snapshot is compared with the log and installed. Appends wait for it.
-    installing: RwLock<()>,
 }
 
 impl Default for SnapshotGate {
     fn default() -> Self {
-        Self { latest: watch((0, 0)).0, installing: RwLock::default() }
+        Self { latest: watch((0, 0)).0 }
     }
 }
 
@@ -78,7 +74,6 @@ pub async fn serve_raft(
     raft: Raft,
     link: PeerLink,
     signals: &Signals,
-    gate: Arc<SnapshotGate>,
     clock: Arc<LocalClock>,
     checks: AdmissionChecks<
         impl Fn(usize, bool) -> bool + Send,
@@ -88,12 +83,8 @@ pub async fn serve_raft(
     >,
 ) -> io::Result<()> {
     let PeerLink { mut reader, mut writer, .. } = link;
-    let (requests, waiting) = tokio::sync::mpsc::channel::<AppendEntriesRequest<TypeConfig>>(PIPELINE_DEPTH);
-    let waiting = futures::stream::unfold((waiting, gate), |(mut waiting, gate)| async {
-        let request = waiting.recv().await?;
-        drop(gate.installing.read().await);
-        Some((request, (waiting, gate)))
-    });
+    let (requests, mut waiting) = tokio::sync::mpsc::channel::<AppendEntriesRequest<TypeConfig>>(PIPELINE_DEPTH);
+    let waiting = futures::stream::poll_fn(move |context| waiting.poll_recv(context));
     let mut replies = Box::pin(raft.stream_append(waiting));
     let mut out = BytesMut::new();
     // A request waiting for pipeline capacity. Reading pauses meanwhile, but replies continue, since they free that
@@ -118,12 +109,7 @@ pub async fn serve_raft(
                 && !awaited.iter().any(|(_, is_awaited, _)| *is_awaited)
             {
                 runtime::probe(Probe::HeartbeatOvertookWrite);
-                frame::put(
-                    &mut out,
-                    peer::APPEND_REPLY,
-                    &(AppendReply::Appended(request.prev_log_id), clock.read()),
-                    &[],
-                );
+                messages::put_append_reply(&mut out, &Ok(request.prev_log_id), clock.read());
                 writer.send(&mut out).await?;
                 is_awaited = false;
                 if awaited.len() >= if has_news { PIPELINE_DEPTH } else { 1 } {
@@ -151,18 +137,15 @@ pub async fn serve_raft(
                 let Some(reply) = reply else { return Ok(()) };
                 let (bytes, is_awaited, term) = awaited.pop_front().unwrap_or((0, true, 0));
                 in_flight_bytes -= bytes;
-                let reply = match reply.map_err(io::Error::other)? {
+                let reply = reply.map_err(io::Error::other)?;
+                match reply {
                     Ok(_) if !is_awaited => continue,
-                    Ok(id) => {
-                        signals.update_leader(term, |leader| leader.acked = leader.acked.max(id.map(|id| id.index)));
-                        AppendReply::Appended(id)
-                    }
-                    Err(StreamAppendError::Conflict(id)) => AppendReply::Conflict(id),
-                    Err(StreamAppendError::HigherVote(vote)) => AppendReply::HigherVote(vote),
-                };
-                frame::put(&mut out, peer::APPEND_REPLY, &(&reply, clock.read()), &[]);
+                    Ok(id) => signals.update_leader(term, |leader| leader.acked = leader.acked.max(id.map(|id| id.index))),
+                    Err(_) => {}
+                }
+                messages::put_append_reply(&mut out, &reply, clock.read());
                 writer.send(&mut out).await?;
-                if !matches!(reply, AppendReply::Appended(_)) {
+                if reply.is_err() {
                     // A rejection ends the append stream and discards the requests pipelined after it.
                     return Ok(());
                 }
@@ -184,24 +167,24 @@ pub async fn serve_raft(
                         unadmitted = Some((request, frame.payload.len(), frame.kind == peer::APPEND));
                     }
                     peer::VOTE => {
-                        let request: VoteRequest<TypeConfig> = decode_payload(&frame.payload)?;
-                        let response = unless_disconnected(raft.vote(request), &mut reader).await?;
+                        let response = vote(&raft, decode_payload(&frame.payload)?);
+                        let response = unless_disconnected(response, &mut reader).await?;
                         let Some(response) = response else { return Ok(()) };
-                        writer.put(peer::VOTE_REPLY, &response).await?;
+                        writer.put(peer::VOTE_REPLY, &Encoded(response)).await?;
                     }
                     peer::PRE_VOTE => {
-                        let request: VoteRequest<TypeConfig> = decode_payload(&frame.payload)?;
+                        let request = decode_payload(&frame.payload)?;
                         let votes_ahead = writer.reader == Release::V0_2 && (checks.vote_on_slow_disk)().is_some();
                         let response = pre_vote(&raft, signals, &checks.suspects_leader, request, votes_ahead);
                         let response = unless_disconnected(response, &mut reader).await?;
                         let Some(response) = response else { return Ok(()) };
-                        writer.put(peer::VOTE_REPLY, &response).await?;
+                        writer.put(peer::VOTE_REPLY, &Encoded(response)).await?;
                     }
                     peer::TRANSFER => {
-                        let request: TransferLeaderRequest<TypeConfig> = decode_payload(&frame.payload)?;
+                        let request: TransferLeaderRequest<TypeConfig> = format::decode(&frame.payload)?;
                         signals.transferred_term.fetch_max(request.from_leader().leader_id.term, Ordering::Relaxed);
                         let response = raft.handle_transfer_leader(request).await.map_err(io::Error::other)?;
-                        writer.put(peer::TRANSFER_REPLY, &response).await?;
+                        writer.put(peer::TRANSFER_REPLY, &Encoded(response)).await?;
                     }
                     kind => return Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected frame kind {kind}"))),
                 }
@@ -239,6 +222,12 @@ pub async fn end_lease(raft: &Raft, vote: Vote) -> Result<(), Fatal<TypeConfig>>
     raft.handle_transfer_leader(TransferLeaderRequest::new(vote, vote.leader_id.voted_for, None)).await.map(drop)
 }
 
+/// Answers a request for a vote.
+async fn vote(raft: &Raft, request: VoteRequest) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
+    let own = raft.with_raft_state(|state| *state.vote_ref()).await?;
+    raft.vote(request.for_voter(own)).await
+}
+
 /// Answers a pre-vote according to the controller instead of openraft's lease, which only expires with time and,
 /// once ended, is not renewed for the rest of the term.
 ///
@@ -248,16 +237,19 @@ async fn pre_vote(
     raft: &Raft,
     signals: &Signals,
     suspects_leader: impl Fn(u64) -> bool,
-    request: VoteRequest<TypeConfig>,
+    request: VoteRequest,
     votes_ahead: bool,
 ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
     let (vote, leads) = raft.with_raft_state(|state| (*state.vote_ref(), state.server_state.is_leader())).await?;
-    let follows = vote.committed && !leads && signals.leader(vote.leader_id.term).heard_at.is_some();
+    let follows = vote.committed && !leads;
+    // After a restart, the stored vote has a new lease, although its leader may be long gone.
+    let is_unheard = signals.leader(vote.leader_id.term).heard_at.is_none();
     let has_restarted = request.vote.leader_id.voted_for == vote.leader_id.voted_for;
-    let has_failed = has_restarted || suspects_leader(vote.leader_id.term);
+    let has_failed = is_unheard || has_restarted || suspects_leader(vote.leader_id.term);
     if follows && has_failed {
         end_lease(raft, vote).await?;
     }
+    let request = request.for_voter(vote);
     let mut response = raft.pre_vote(request.clone()).await?;
     response.vote_granted &= !follows || has_failed;
     if response.vote_granted && votes_ahead {
@@ -316,7 +308,7 @@ pub async fn serve_snapshot(
             }
         }
     };
-    frame::put(&mut out, peer::SNAPSHOT_REPLY, &response, &[]);
+    frame::put(&mut out, peer::SNAPSHOT_REPLY, &Encoded(response), &[]);
     writer.send(&mut out).await
 }
 
@@ -376,34 +368,14 @@ async fn receive_and_install(
         }
         Ok(sealed) => sealed,
     };
+    if meta.last_log_id.is_some_and(|last| raft.metrics().borrow_watched().last_log_index > Some(last.index)) {
+        runtime::probe(Probe::SnapshotEndedBeforeLog);
+    }
     let snapshot: Snapshot = Snapshot { meta, snapshot: SnapshotData::Received(sealed) };
-    let vote = install_unless_in_log(raft, gate, vote, snapshot).await?;
+    let vote = raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?.vote;
     // Remove the files in case the snapshot was not installed.
     store.remove_received().await;
     Ok(vote)
-}
-
-/// Installs `snapshot`, or commits the log up to its last entry if the log has that entry. Returns this server's vote.
-///
-/// A leader that missed the replies to its appends may send a snapshot that ends before this server's log does.
-/// Installing it would move openraft 0.10.0-alpha.37's record of the submitted entries backwards, which fails a debug
-/// assertion and otherwise leaves the later entries unapplied until another one arrives.
-async fn install_unless_in_log(raft: &Raft, gate: &SnapshotGate, vote: Vote, snapshot: Snapshot) -> io::Result<Vote> {
-    // An append that was delayed on an earlier connection must not extend the log after the comparison.
-    let _installing = gate.installing.write().await;
-    let last = snapshot.meta.last_log_id;
-    let is_in_log = raft.with_raft_state(move |state| last.is_some_and(|id| state.log_ids.get(id.index) == last));
-    if is_in_log.await.map_err(io::Error::other)? {
-        runtime::probe(Probe::SnapshotAlreadyInLog);
-        // An empty append checks the leader's vote, and is answered only once the entries are durable.
-        let commit = AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: last };
-        match raft.append_entries(commit).await.map_err(io::Error::other)? {
-            AppendEntriesResponse::Success => return Ok(vote),
-            AppendEntriesResponse::HigherVote(higher) => return Ok(higher),
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => {}
-        }
-    }
-    Ok(raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?.vote)
 }
 
 /// Registers a snapshot transfer from the leader of `term`. The future resolves when this server learns of a later term

@@ -116,10 +116,6 @@ pub struct Signals {
     /// The latest term, and the signals of its leader.
     leader: Mutex<(u64, LeaderSignals)>,
     clocks: Mutex<BTreeMap<ReplicaId, ClockSample>>,
-    /// The term and the sending time of the latest append for which each peer has accepted this server as the leader.
-    acks: Mutex<BTreeMap<ReplicaId, (u64, Instant)>>,
-    /// Wakes those who wait for [`Self::has_acked_since`].
-    pub acked: Notify,
     /// Until when the clients of each follower are assumed to wait for entries.
     waiters: Mutex<BTreeMap<ReplicaId, Instant>>,
     /// Notified when a follower without waiters gets one.
@@ -176,17 +172,6 @@ impl Signals {
     /// Returns the round trip to the peer `id`, or zero if it is unknown.
     pub(super) fn round_trip(&self, id: ReplicaId) -> Duration {
         self.peers.lock().get(&id).map(PeerSignals::round_trip).unwrap_or_default()
-    }
-
-    /// Records that the peer `id` has acked an append of `term` that was sent at `sent`.
-    pub(super) fn record_ack(&self, id: ReplicaId, term: u64, sent: Instant) {
-        self.acks.lock().entry(id).and_modify(|latest| *latest = (term, sent).max(*latest)).or_insert((term, sent));
-        self.acked.notify_waiters();
-    }
-
-    /// Whether the peer `id` has acked an append of `term` that was sent at `since` or later.
-    pub fn has_acked_since(&self, id: ReplicaId, term: u64, since: Instant) -> bool {
-        self.acks.lock().get(&id).is_some_and(|&(acked, sent)| acked == term && sent >= since)
     }
 
     /// Records that clients of the follower `id` wait for entries, so that it must get them and their commits at once.

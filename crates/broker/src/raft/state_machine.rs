@@ -119,8 +119,10 @@ pub(super) struct AppliedState {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointMeta {
     /// The last entry applied.
+    #[serde(with = "super::format")]
     pub applied: Option<LogId>,
     /// The membership at that entry.
+    #[serde(with = "super::format")]
     pub membership: StoredMembership,
 }
 

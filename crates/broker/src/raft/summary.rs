@@ -1,10 +1,11 @@
 //! Decodes Raft frames into plain summaries, for tools that observe peer traffic.
 
 use bytes::Bytes;
-use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{TransferLeaderRequest, VoteResponse};
 use openraft::{EntryPayload, RaftTypeConfig};
 
-use super::messages::{self, AppendReply, BadMessage, SnapshotBegin};
+use super::format::Encoded;
+use super::messages::{self, AppendReply, BadMessage, SnapshotBegin, VoteRequest};
 use super::types::{Membership, TypeConfig, Vote};
 use restante_proto::ReplicaId;
 use restante_proto::wire::frame::{self, Frame};
@@ -113,21 +114,21 @@ fn read(frame: &Frame) -> Result<Option<MessageSummary>, BadMessage> {
             AppendReply::HigherVote(vote) => MessageSummary::HigherVote { term: vote.leader_id.term },
         },
         peer::VOTE | peer::PRE_VOTE => {
-            let request: VoteRequest<Config> = frame::take(payload)?.0;
+            let request: VoteRequest = frame::take(payload)?.0;
             let Vote { leader_id, .. } = request.vote;
             MessageSummary::Vote {
                 pre: frame.kind == peer::PRE_VOTE,
                 term: leader_id.term,
                 candidate: leader_id.voted_for,
-                last: request.last_log_id.map(|id| (id.leader_id.term, id.index)),
+                last: request.last.map(|id| (id.leader_id.term, id.index)),
             }
         }
         peer::VOTE_REPLY => {
-            let reply: VoteResponse<Config> = frame::take(payload)?.0;
+            let Encoded::<VoteResponse<Config>>(reply) = frame::take(payload)?.0;
             MessageSummary::Voted { granted: reply.vote_granted, term: reply.vote.leader_id.term }
         }
         peer::TRANSFER => {
-            let request: TransferLeaderRequest<Config> = frame::take(payload)?.0;
+            let Encoded::<TransferLeaderRequest<Config>>(request) = frame::take(payload)?.0;
             MessageSummary::Transfer { to: *request.to_node_id() }
         }
         peer::SNAPSHOT_BEGIN => {
@@ -162,7 +163,7 @@ fn members(membership: &Membership) -> EntryContent {
     let named = |id: ReplicaId| (membership.get_node(&id).map_or_else(String::new, |node| node.name.to_string()), id);
     EntryContent::Membership {
         voters: membership.voter_ids().map(named).collect(),
-        learners: membership.learner_ids().map(named).collect(),
+        learners: membership.non_write_voter_ids().map(named).collect(),
     }
 }
 
@@ -176,7 +177,7 @@ mod tests {
     fn summarizes_vote_and_heartbeat() {
         let mut bytes = BytesMut::new();
         let vote = Vote::new(7, 2);
-        frame::put(&mut bytes, peer::PRE_VOTE, &VoteRequest::<Config>::new(vote, None), &[]);
+        frame::put(&mut bytes, peer::PRE_VOTE, &VoteRequest { vote, last: None, is_transfer: false }, &[]);
         let request = openraft::raft::AppendEntriesRequest::<Config> {
             vote,
             prev_log_id: None,

@@ -7,7 +7,7 @@ use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use serde::{Deserialize, Serialize};
 
-use super::async_runtime::RaftRuntime;
+use super::async_runtime::{RaftRuntime, RaftWatchReceiver};
 use restante_proto::wire::peer::InitialSettings;
 use restante_proto::{Name, ReplicaId};
 
@@ -16,7 +16,7 @@ use restante_proto::{Name, ReplicaId};
 pub struct TypeConfig;
 
 /// A log entry's payload: encoded command batches, opaque to Raft.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct EntryBody(pub Bytes);
 
 impl fmt::Debug for EntryBody {
@@ -59,19 +59,19 @@ pub fn restored_at(index: u64) -> LogId {
 /// The voters and learners.
 pub type Membership = openraft::Membership<ReplicaId, Member>;
 /// A membership and the id of the entry that set it.
-pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, ReplicaId, Member>;
+pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
 /// The payload of a Raft entry.
-pub type Payload = EntryPayload<EntryBody, ReplicaId, Member>;
+pub type Payload = EntryPayload<EntryBody, Membership>;
 /// A log entry.
 pub type Entry = openraft::Entry<CommittedLeaderId, Payload>;
 /// A snapshot's last log id and membership.
-pub type SnapshotMeta = openraft::storage::SnapshotMeta<CommittedLeaderId, ReplicaId, Member>;
+pub type SnapshotMeta = openraft::storage::SnapshotMeta<CommittedLeaderId, Membership>;
 /// A Raft snapshot.
-pub type Snapshot = openraft::storage::Snapshot<CommittedLeaderId, ReplicaId, Member, super::SnapshotData>;
+pub type Snapshot = openraft::storage::Snapshot<CommittedLeaderId, Membership, super::SnapshotData>;
 /// The Raft handle.
 pub type Raft = openraft::Raft<TypeConfig, super::StateMachineHandle>;
 /// Follows Raft's metrics, without keeping Raft alive.
-pub type MetricsReceiver = openraft::type_config::alias::WatchReceiverOf<TypeConfig, openraft::RaftMetrics<TypeConfig>>;
+pub type MetricsReceiver = RaftWatchReceiver<openraft::RaftMetrics<TypeConfig>>;
 
 impl RaftTypeConfig for TypeConfig {
     type D = EntryBody;
@@ -81,6 +81,8 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<ReplicaId, Member>;
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = RaftRuntime;

@@ -100,7 +100,7 @@ pub(crate) fn log_settings(settings: &Settings) -> WalSettings {
 /// means that the checkpoint was lost or replaced.
 fn check_no_gap(log: &Wal, checkpoint: &Checkpoint) -> Result<(), StartError> {
     let Some(purged) = log.get(MetaKey::Purged) else { return Ok(()) };
-    let purged: LogId = raft::link::decode_payload(&purged)?;
+    let purged: LogId = raft::format::decode(&purged)?;
     let covered = match checkpoint.meta()? {
         Some(meta) => CheckpointMeta::decode(&meta)?.applied.map_or(0, |id| id.index),
         None => 0,

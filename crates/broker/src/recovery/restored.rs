@@ -5,13 +5,12 @@ use std::io;
 use std::ops::ControlFlow;
 
 use restante_proto::ReplicaId;
-use restante_proto::wire::frame;
 use restante_proto::wire::peer::BootstrapMember;
 use restante_state::{IdRenewal, last_catalog_key};
 use restante_storage::{Checkpoint, Identity, MetaKey, RestoreInfo, Wal};
 
 use crate::error::StartError;
-use crate::raft::{CheckpointMeta, Member, Membership, StoredMembership, restored_at};
+use crate::raft::{CheckpointMeta, Member, Membership, StoredMembership, format, restored_at};
 
 /// Marks the log as purged up to the restored state, so that a later loss of the checkpoint is detected. Idempotent.
 ///
@@ -21,7 +20,7 @@ pub(crate) async fn initialize_log(log: &Wal, restore_info: &RestoreInfo) -> io:
     if log.get(MetaKey::Purged).is_some() {
         return Ok(());
     }
-    log.put(MetaKey::Purged, frame::encode(&restored_at(restore_info.applied))).await
+    log.put(MetaKey::Purged, format::encode(&restored_at(restore_info.applied))).await
 }
 
 /// Writes the initial membership into a restored checkpoint, which has none. This replaces the first log entry of a

@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
-use openraft_rt_sim::SimWatchReceiver as RaftWatchReceiver;
 use parking_lot::Mutex;
 use restante_proto::ReplicaId;
 use restante_proto::monitoring::health::Impairment;
@@ -14,7 +13,7 @@ use restante_runtime::{Event, Instant, Probe, WatchSender, watch};
 use tokio::time::error::Elapsed;
 
 use crate::controller::Verdict;
-use crate::raft::{TypeConfig, timeout_with_allowance};
+use crate::raft::{RaftWatchReceiver, TypeConfig, timeout_with_allowance};
 use crate::replica::Replica;
 
 /// How long a stopping leader tries to transfer leadership.

@@ -110,11 +110,7 @@ impl Replica {
 
     /// Stops Raft with a timeout, so that a stalled disk cannot block shutdown.
     pub async fn stop_raft(&self) {
-        let raft = self.raft.clone();
-        // Spawned because `shutdown` is not cancel-safe: later calls into Raft would panic.
-        let stopping = runtime::spawn(async move { raft.shutdown().await });
-        // An error of the task means that Raft has already stopped.
-        if runtime::timeout(SHUTDOWN_TIMEOUT, stopping).await.is_err() {
+        if runtime::timeout(SHUTDOWN_TIMEOUT, self.raft.shutdown()).await.is_err() {
             runtime::probe(Probe::RaftShutdownTimedOut);
         }
     }

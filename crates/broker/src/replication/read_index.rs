@@ -182,10 +182,9 @@ type Confirmations = FuturesOrdered<BoxFuture<'static, io::Result<u64>>>;
 fn confirm(replica: &Arc<Replica>) -> BoxFuture<'static, io::Result<u64>> {
     let replica = replica.clone();
     Box::pin(async move {
-        let started = runtime::now();
         let linearizer = replica.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
+        let linearizer = linearizer.inspect_err(|_| runtime::probe(Probe::ReadNotConfirmed));
         let linearizer = linearizer.map_err(|error| io::Error::other(error.to_string()))?;
-        wait_for_acks(&replica, linearizer.read_log_id().committed_leader_id().term, started).await;
         let index = linearizer.read_log_id().index();
         if !has_overdue_timers(&replica) {
             return Ok(index);
@@ -197,24 +196,6 @@ fn confirm(replica: &Arc<Replica>) -> BoxFuture<'static, io::Result<u64>> {
         }
         Ok(index.max(replica.store.state_machine.lock().applied()))
     })
-}
-
-/// Waits until a quorum has acked appends of `term` that were sent at `since` or later.
-///
-/// openraft 0.10.0-alpha.37 matches replies by log id, so it takes the late reply to an append for the reply to every
-/// empty append after it. A deposed leader could then confirm a read with a reply from before the election.
-async fn wait_for_acks(replica: &Replica, term: u64, since: Instant) {
-    let has_acked = |id: ReplicaId| id == replica.me.replica_id || replica.signals.has_acked_since(id, term, since);
-    loop {
-        let acked = replica.signals.acked.notified();
-        let stored = replica.membership();
-        let configs = stored.membership().get_joint_config();
-        if configs.iter().all(|voters| voters.iter().filter(|id| has_acked(**id)).count() > voters.len() / 2) {
-            return;
-        }
-        runtime::probe(Probe::ReadAwaitedLaterAcks);
-        acked.await;
-    }
 }
 
 /// Whether a timer has been due for longer than a heartbeat interval, or this leader cannot tell yet.

@@ -1,5 +1,4 @@
-//! Golden tests of Raft messages and log entry heads. openraft's own types encode parts of them, so these tests also
-//! catch an openraft upgrade that changes the format.
+//! Golden tests of Raft messages and log entry heads.
 
 #[path = "../../../../proto/tests/wire_golden/golden.rs"]
 mod file;
@@ -7,15 +6,14 @@ mod file;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
-use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{TransferLeaderError, TransferLeaderRequest, VoteResponse};
 use openraft::vote::RaftLeaderId;
 use proptest::prelude::*;
 
 use self::file::Golden;
 use super::super::types::{LeaderId, Member, StoredMembership};
-use super::super::{CheckpointMeta, ClockReading, TypeConfig};
+use super::super::{CheckpointMeta, TypeConfig};
 use super::*;
-use restante_proto::wire::peer;
 use restante_proto::{Name, Time, Timestamp};
 
 type Config = TypeConfig;
@@ -75,9 +73,9 @@ fn log_heads_and_values() {
         let head = golden.check(name, &head);
         assert_eq!(from_log(WalEntry { index, head, body }).unwrap(), entry, "{name}");
     }
-    check_round_trip(&mut golden, "vote", &Vote::new(5, 3));
-    check_round_trip(&mut golden, "vote.committed", &Vote::new_committed(300, 1 << 20));
-    check_round_trip(&mut golden, "log-id", &log_id(5, 300));
+    check_round_trip(&mut golden, "vote", &Encoded(Vote::new(5, 3)));
+    check_round_trip(&mut golden, "vote.committed", &Encoded(Vote::new_committed(300, 1 << 20)));
+    check_round_trip(&mut golden, "log-id", &Encoded(log_id(5, 300)));
     check_round_trip(&mut golden, "checkpoint.empty", &CheckpointMeta::default());
     let stored = StoredMembership::new(Some(log_id(1, 1)), membership());
     check_round_trip(&mut golden, "checkpoint", &CheckpointMeta { applied: Some(log_id(2, 301)), membership: stored });
@@ -111,17 +109,24 @@ fn messages_between_servers() {
     }
     let clock = ClockReading { boot: 1, uptime_ms: 2, wall: Timestamp(3), applied: Time(4), applied_at_ms: 5 };
     check_round_trip(&mut golden, "append-reply.clock", &clock);
-    check_round_trip::<VoteRequest<Config>>(&mut golden, "vote-request", &VoteRequest::new(Vote::new(6, 2), last));
-    check_round_trip::<VoteResponse<Config>>(
-        &mut golden,
-        "vote-reply",
-        &VoteResponse::new(Vote::new(6, 2), last, true),
-    );
-    check_round_trip::<TransferLeaderRequest<Config>>(
-        &mut golden,
-        "transfer",
-        &TransferLeaderRequest::new(vote, 2, last),
-    );
+    let hint = ConflictHint::new(vec![log_id(1, 4), log_id(2, 7)]);
+    for (name, hint) in [("append-reply.without-hint", None), ("append-reply.with-hint", Some(hint))] {
+        let conflict = Err(AppendError::Conflict { log_id: log_id(2, 9), hint });
+        let mut buffer = BytesMut::new();
+        put_append_reply(&mut buffer, &conflict, clock);
+        let payload = golden.check(name, &buffer).slice(frame::HEADER_BYTES..);
+        assert_eq!(take_append_reply(&payload).unwrap().0, conflict, "{name}");
+    }
+    for (name, is_transfer) in [("vote-request", false), ("vote-request.transfer", true)] {
+        check_round_trip(&mut golden, name, &VoteRequest { vote: Vote::new(6, 2), last, is_transfer });
+    }
+    check_round_trip(&mut golden, "vote-reply", &Encoded(VoteResponse::<Config>::new(Vote::new(6, 2), last, true)));
+    check_round_trip(&mut golden, "transfer", &Encoded(TransferLeaderRequest::<Config>::new(vote, 2, last)));
+    let vote_changed = TransferLeaderError::<Config>::VoteChanged { expected: vote, actual: Vote::new(6, 2) };
+    let not_flushed = TransferLeaderError::<Config>::LogNotFlushed { expected: last, actual: None };
+    check_round_trip(&mut golden, "transfer-reply", &Encoded(Ok::<_, TransferLeaderError<Config>>(())));
+    check_round_trip(&mut golden, "transfer-reply.vote-changed", &Encoded(Err(vote_changed)));
+    check_round_trip(&mut golden, "transfer-reply.not-flushed", &Encoded(Err(not_flushed)));
     let meta = SnapshotMeta { last_log_id: last, last_membership: StoredMembership::new(last, membership()) };
     check_round_trip(&mut golden, "snapshot-begin", &SnapshotBegin::new(vote, meta));
     golden.finish();
@@ -139,6 +144,7 @@ proptest! {
     ) {
         let head = Bytes::from(bytes);
         let _ = take_append(&head);
+        let _ = take_append_reply(&head);
         let _ = from_log(WalEntry { index: 1, head: head.clone(), body: Bytes::new() });
         let _ = CheckpointMeta::decode(&head);
         let _ = frame::take::<SnapshotBegin>(&head).map(|(begin, _)| begin.verify());

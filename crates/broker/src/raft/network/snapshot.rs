@@ -13,7 +13,8 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::{PeerNetwork, network, unreachable_peer};
 use crate::raft::failure::StorageFailure;
-use crate::raft::link::{PeerLink, decode_payload, transfer_time};
+use crate::raft::format;
+use crate::raft::link::{PeerLink, transfer_time};
 use crate::raft::messages::SnapshotBegin;
 use crate::raft::state_machine::SnapshotData;
 use crate::raft::types::{Snapshot, TypeConfig, Vote};
@@ -103,7 +104,7 @@ async fn send_snapshot(
         let frame = frame.inspect_err(|_| runtime::probe(Probe::SnapshotReplyTimedOut))??;
         match frame.ok_or(io::ErrorKind::UnexpectedEof)? {
             frame if frame.kind == peer::SNAPSHOT_KEEPALIVE => {}
-            frame if frame.kind == peer::SNAPSHOT_REPLY => return decode_payload(&frame.payload),
+            frame if frame.kind == peer::SNAPSHOT_REPLY => return format::decode(&frame.payload),
             frame => {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
