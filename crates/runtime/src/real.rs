@@ -2,11 +2,11 @@
 
 #[cfg(target_os = "linux")]
 mod direct;
+pub(crate) mod directory;
 #[cfg(target_os = "linux")]
 pub(crate) mod event_loop;
 pub(crate) mod lock_file;
 
-use std::any::Any;
 use std::future::Future;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::mpsc;
 
-use super::{BoxFuture, Connection, Disk, File, Listener, LockFile, Network, OpenMode};
+use super::{BoxFuture, Connection, File, Listener, Network};
 
 /// Uses tokio's tasks, timers and blocking pool, and the operating system's randomness.
 pub(crate) struct RealRuntime;
@@ -25,7 +25,6 @@ pub(crate) struct RealRuntime;
 mod os {
     use std::collections::BTreeMap;
     use std::net::SocketAddr;
-    use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
     use std::time::Duration;
 
     use futures::future::{FutureExt as _, Shared};
@@ -216,165 +215,6 @@ mod os {
             })
         }
     }
-
-    /// The mode of new files. Data and backups hold messages in the clear, so only their owner may read them.
-    const FILE_MODE: u32 = 0o600;
-
-    fn create_private_directory(path: &Path) -> io::Result<()> {
-        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
-    }
-
-    /// Creates a directory and its missing parents. Their entries are synced, or a power loss could take synced files along.
-    fn create_root(path: &Path) -> io::Result<()> {
-        let path = std::path::absolute(Path::new(".").join(path))?;
-        let missing = path.ancestors().take_while(|it| std::fs::metadata(it).is_err()).count();
-        // Missing parents get the default mode, so that the directory can be handed to another user.
-        path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-        create_private_directory(&path)?;
-        path.ancestors().skip(1).take(missing).try_for_each(|parent| std::fs::File::open(parent)?.sync_all())
-    }
-
-    impl RealDisk {
-        /// Opens the directory at `path`, creating it if needed. An existing directory keeps its mode.
-        ///
-        /// # Errors
-        /// The OS error, with the path in its message.
-        pub fn new(path: impl Into<PathBuf>) -> io::Result<Self> {
-            let root = path.into();
-            create_root(&root).map_err(|e| with_context(e, "cannot create", &root.display().to_string()))?;
-            Ok(Self { root, read_only: false })
-        }
-
-        /// Opens an existing directory read-only. Its lock is shared with other readers but excludes a server.
-        ///
-        /// # Errors
-        /// The OS error, with the path in its message.
-        pub fn read_only(path: impl Into<PathBuf>) -> io::Result<Self> {
-            let root = path.into();
-            std::fs::read_dir(&root).map(drop).map_err(|e| path_error(e, "read", &root))?;
-            Ok(Self { root, read_only: true })
-        }
-
-        /// Returns the size, in bytes, of the file system that holds `path` or will hold it once it is created. Returns
-        /// `None` if the file system does not tell.
-        pub fn volume_bytes(path: &Path) -> Option<u64> {
-            let path = std::path::absolute(path).ok()?;
-            let mut stats = path.ancestors().map(rustix::fs::statvfs);
-            let stat = stats.find(|stat| !matches!(stat, Err(rustix::io::Errno::NOENT)))?.ok()?;
-            Some(stat.f_blocks.saturating_mul(stat.f_frsize)).filter(|bytes| *bytes > 0)
-        }
-
-        fn full_path(&self, path: &str) -> PathBuf {
-            if path.is_empty() { self.root.clone() } else { self.root.join(path) }
-        }
-
-        /// Resolves `path` for modification. Fails if the disk is read-only.
-        fn writable_path(&self, path: &str) -> io::Result<PathBuf> {
-            let at = self.full_path(path);
-            if self.read_only {
-                Err(path_error(io::ErrorKind::ReadOnlyFilesystem.into(), "change", &at))
-            } else {
-                Ok(at)
-            }
-        }
-    }
-
-    impl Disk for RealDisk {
-        fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-            let at = self.full_path(path);
-            let mut options = std::fs::OpenOptions::new();
-            options.read(true).write(!self.read_only).mode(FILE_MODE);
-            match mode {
-                OpenMode::Existing => {}
-                OpenMode::CreateNew => drop(options.create_new(true)),
-                OpenMode::Create => drop(options.create(true).truncate(false)),
-            }
-            let file = options.open(&at).map_err(|e| path_error(e, "open", &at))?;
-            Ok(Arc::new(RealFile { file, path: at }))
-        }
-
-        fn list(&self, path: &str) -> io::Result<Vec<String>> {
-            let at = self.full_path(path);
-            let entries = match std::fs::read_dir(&at) {
-                Ok(entries) => entries,
-                Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-                Err(e) => return Err(path_error(e, "list", &at)),
-            };
-            let mut names = Vec::new();
-            for entry in entries {
-                names.push(entry.map_err(|e| path_error(e, "list", &at))?.file_name().to_string_lossy().into_owned());
-            }
-            names.sort();
-            Ok(names)
-        }
-
-        fn create_directory(&self, path: &str) -> io::Result<()> {
-            let at = self.writable_path(path)?;
-            create_private_directory(&at).map_err(|e| path_error(e, "create", &at))
-        }
-
-        fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-            let at = self.writable_path(from)?;
-            std::fs::rename(&at, self.full_path(to)).map_err(|e| path_error(e, "rename", &at))
-        }
-
-        fn rename_new(&self, from: &str, to: &str) -> io::Result<()> {
-            let at = self.writable_path(from)?;
-            // Creating a hard link fails if the target exists, whereas a rename would replace it.
-            match std::fs::hard_link(&at, self.full_path(to)) {
-                Ok(()) => std::fs::remove_file(&at).map_err(|e| path_error(e, "remove", &at)),
-                Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Err(path_error(e, "rename", &at)),
-                Err(_) => {
-                    let flags = rustix::fs::RenameFlags::NOREPLACE;
-                    rustix::fs::renameat_with(rustix::fs::CWD, &at, rustix::fs::CWD, self.full_path(to), flags)
-                        .map_err(|e| path_error(e.into(), "rename", &at))
-                }
-            }
-        }
-
-        fn remove(&self, path: &str) -> io::Result<()> {
-            let at = self.writable_path(path)?;
-            std::fs::remove_file(&at).map_err(|e| path_error(e, "remove", &at))
-        }
-
-        fn sync_directory(&self, path: &str) -> io::Result<()> {
-            let at = self.full_path(path);
-            std::fs::File::open(&at).and_then(|d| d.sync_all()).map_err(|e| path_error(e, "sync", &at))
-        }
-
-        fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-            let at = self.full_path("lock");
-            let mut options = std::fs::OpenOptions::new();
-            options.read(self.read_only).write(!self.read_only).create(!self.read_only).truncate(false);
-            let file = match options.mode(FILE_MODE).open(&at) {
-                // A quarantined directory has no lock file, and no server uses it.
-                Err(e) if self.read_only && e.kind() == io::ErrorKind::NotFound => return Ok(Box::new(())),
-                opened => opened.map_err(|e| path_error(e, "open", &at))?,
-            };
-            let locked = if self.read_only { file.try_lock_shared() } else { file.try_lock() };
-            match locked {
-                Ok(()) => Ok(Box::new(file)),
-                Err(std::fs::TryLockError::WouldBlock) => Err(io::Error::new(
-                    io::ErrorKind::WouldBlock,
-                    format!("{} is in use by another process", self.root.display()),
-                )),
-                Err(std::fs::TryLockError::Error(e)) => Err(path_error(e, "lock", &at)),
-            }
-        }
-
-        fn lock_file(&self, path: &str) -> io::Result<Option<LockFile>> {
-            LockFile::acquire(self.writable_path(path)?)
-        }
-
-        fn free_bytes(&self) -> io::Result<u64> {
-            let stat = rustix::fs::statvfs(&self.root).map_err(|e| path_error(e.into(), "stat", &self.root))?;
-            Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
-        }
-
-        fn describe(&self) -> String {
-            self.root.display().to_string()
-        }
-    }
 }
 
 /// The operating system's TCP stack.
@@ -427,13 +267,6 @@ fn connection(stream: TcpStream, peer: String) -> Connection {
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(crate::UNSENT_BYTES_MAX as u32);
     let (reader, writer) = stream.into_split();
     Connection { reader: Box::new(reader), writer: Box::new(writer), peer, tls: None }
-}
-
-/// A directory in the local file system. The files and directories that it creates are accessible to their owner only.
-#[derive(Debug)]
-pub struct RealDisk {
-    root: PathBuf,
-    read_only: bool,
 }
 
 #[derive(Debug)]

@@ -2,41 +2,45 @@
 
 use std::fs::TryLockError;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::sync::Arc;
+
+use rustix::fs::{AtFlags, OFlags};
+
+use super::directory::open_at;
 
 /// An exclusive lock. Dropping it removes its file. See [`crate::Disk::lock_file`].
 #[derive(Debug)]
 pub struct LockFile {
-    path: PathBuf,
+    directory: Arc<std::fs::File>,
+    /// The file's path, relative to `directory`.
+    path: String,
     was_abandoned: bool,
     _file: std::fs::File,
 }
 
 impl LockFile {
-    #[expect(clippy::disallowed_methods, reason = "this implements the real disk")]
-    pub(super) fn acquire(path: PathBuf) -> io::Result<Option<Self>> {
-        let open = |is_new| std::fs::OpenOptions::new().read(true).write(true).create_new(is_new).open(&path);
-        let (file, was_abandoned) = match open(true) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => (open(false), true),
-            created => (created, false),
+    pub(super) fn acquire(directory: Arc<std::fs::File>, path: &str) -> io::Result<Option<Self>> {
+        let open = |creation| open_at(&directory, path, OFlags::RDWR | creation);
+        let (file, was_abandoned) = match open(OFlags::CREATE | OFlags::EXCL) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => (open(OFlags::empty())?, true),
+            created => (created?, false),
         };
-        let file = file.map_err(|error| super::path_error(error, "open", &path))?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(io::ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(_)) => {
                 // Without its file, no later process takes this one for dead.
-                std::fs::remove_file(&path).map_err(|error| super::path_error(error, "remove", &path))?;
+                rustix::fs::unlinkat(&directory, path, AtFlags::empty())?;
                 return Ok(None);
             }
         }
         // The previous holder may have removed the file after it was opened here.
-        let locked = file.metadata()?;
-        if !path.symlink_metadata().is_ok_and(|named| (named.dev(), named.ino()) == (locked.dev(), locked.ino())) {
+        let locked = rustix::fs::fstat(&file)?;
+        let named = rustix::fs::statat(&directory, path, AtFlags::SYMLINK_NOFOLLOW);
+        if !named.is_ok_and(|named| (named.st_dev, named.st_ino) == (locked.st_dev, locked.st_ino)) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        Ok(Some(Self { path, was_abandoned, _file: file }))
+        Ok(Some(Self { directory, path: path.to_owned(), was_abandoned, _file: file }))
     }
 
     /// Whether the previous holder ended without releasing the lock.
@@ -46,8 +50,7 @@ impl LockFile {
 }
 
 impl Drop for LockFile {
-    #[expect(clippy::disallowed_methods, reason = "this implements the real disk")]
     fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.path);
+        let _ = rustix::fs::unlinkat(&self.directory, &self.path, AtFlags::empty());
     }
 }
