@@ -11,9 +11,9 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use crate::commands::serve::reload::{Configuration, Reloader, Values};
 use crate::commands::{
     amqp, auth, backup, bench, binding, cert, chat, clients, cluster, config, consume, context, cursor, delayed, demo,
-    deregister, exchange, export, generate, health, inbox, init, job, login, mqtt, namespace, object_store, quarantine,
-    queue, quota, register, release, replay, request, restore, resume, role, schedule, send, serve, server, status,
-    token, top, topic, usage, user, work,
+    deregister, exchange, export, generate, health, inbox, init, job, login, mqtt, namespace, object_store, prepare,
+    quarantine, queue, quota, register, release, replay, request, restore, resume, role, schedule, send, serve, server,
+    status, token, top, topic, usage, user, work,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging, output};
@@ -43,6 +43,7 @@ pub struct Arguments {
 pub enum Command {
     Init(init::Init),
     Cert(cert::Cert),
+    Prepare(prepare::Prepare),
     Serve(Box<serve::Serve>),
     Cluster(cluster::Cluster),
     Register(register::Register),
@@ -212,7 +213,12 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
     match &arguments.command {
         Command::Init(init) => init.run(),
         Command::Cert(cert) => cert.run(),
-        Command::Serve(serve) => serve.run(reloader).await,
+        Command::Prepare(prepare) => prepare.run(),
+        Command::Serve(serve) => {
+            let configured_data =
+                arguments.config.as_deref().and_then(|file| config::data_in(file, &Arguments::command()));
+            serve.run(reloader, configured_data.as_deref()).await
+        }
         Command::Cluster(cluster) => cluster.run(&arguments.logging, arguments.config.as_deref()).await,
         Command::Register(register) => register.run(&connection()?).await,
         Command::Deregister(deregister) => deregister.run(&connection()?).await,

@@ -25,8 +25,8 @@ Exit codes:
   3    rejected by the cluster
   4    cluster unreachable, or timeout
   5    address in use
-  6    data directory in use or not empty
-  7    data is damaged, or from another version or cluster
+  6    data directory in use, not empty, or not prepared
+  7    data is damaged, from another version or cluster, or no longer at its path
   8    demo or benchmark verification failed
   9    disk failure
   10   the server was removed from its cluster, or its disk was replaced
@@ -41,7 +41,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Jobs", &["queue", "send", "work", "job", "schedule", "release", "delayed"]),
     ("Topics and routing", &["publish", "topic", "replay", "cursor", "mqtt", "exchange", "binding", "amqp"]),
     ("Inboxes", &["register", "deregister", "clients", "consume", "peek", "inbox", "request", "reply", "chat"]),
-    ("Running servers", &["serve", "cluster", "init", "cert", "config", "health", "quarantine"]),
+    ("Running servers", &["serve", "cluster", "init", "prepare", "cert", "config", "health", "quarantine"]),
     (
         "Operating a cluster",
         &[

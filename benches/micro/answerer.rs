@@ -167,6 +167,7 @@ impl AnsweringSession {
                     cluster: Some(ClusterId(1)),
                     server,
                     servers,
+                    related: Box::default(),
                 });
             }
             Request::Ping(n) => self.reply(&Reply::Pong(n)),

@@ -79,6 +79,7 @@ fn attached(ask: impl FnOnce(&mut ClientSession), answer: impl FnOnce(RequestId)
                 cluster: Some(ClusterId(7)),
                 server: name("a"),
                 servers,
+                related: Box::default(),
             },
             &[],
         ),

@@ -15,6 +15,9 @@ use crate::common::values::{self, ClusterList, Servers};
 ///
 /// Writes one CA for servers and one for clients, a folder for each server, admin.toml with the first admin token, and
 /// metrics.token for Prometheus. It starts nothing, and never overwrites a file.
+///
+/// Each server's folder has a data directory that is prepared for its first start. If you change `data` in a config file,
+/// or mount a volume there, run `restante prepare` once.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -58,7 +61,8 @@ impl Init {
             "Wrote the CAs, a folder for each server and an admin credential to {dir}.\n\
              \n\
              1. Copy each folder in {dir}/servers to its machine, and start the server there:\n\
-             {}\
+             {}   \
+             If its data belongs on another volume, set `data` in the file, and first run `restante prepare --config FILE`.\n\
              2. Use the cluster as its administrator:\n     \
              restante context import {}\n     \
              restante status\n\

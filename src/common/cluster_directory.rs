@@ -6,7 +6,7 @@
 //! server-ca.pem, client-ca.pem   the trusted CA certificates: two of a kind while that CA is being replaced
 //! ca-keys/                       the CAs that sign new certificates, with their private keys
 //! servers.toml                   each server's address and other names
-//! servers/NAME/                  everything that one server needs
+//! servers/NAME/                  everything that one server needs, with a prepared data directory
 //! clients/                       client certificates and their keys
 //! ```
 
@@ -20,6 +20,7 @@ use restante_broker::hash_token;
 use restante_proto::security::auth::{DEFAULT_NAMESPACE, Secret, TokenHash, split_login_name};
 use restante_proto::{Name, ServerAddress};
 use restante_runtime::tls::IdentityFiles;
+use restante_storage::{Intent, Preparation};
 use serde::{Deserialize, Serialize};
 
 use crate::common::certificates::{CaKind, Identity};
@@ -29,6 +30,8 @@ use crate::common::values;
 
 const SERVERS_FILE: &str = "servers.toml";
 const METRICS_TOKEN_FILE: &str = "metrics.token";
+/// The data directory in a server's folder.
+const DATA: &str = "data";
 const CA_KINDS: [CaKind; 2] = [CaKind::Server, CaKind::Client];
 
 /// A server's entry in `servers.toml`.
@@ -124,6 +127,7 @@ impl ClusterDirectory {
             directory.write_server_certificate(name, entry, lifetime)?;
             directory.write_server_config(name, entry, Some(hash_token(&token)))?;
         }
+        servers.iter().try_for_each(|server| directory.prepare_data(&server.name, Intent::FirstStart))?;
         files::replace(&directory.admin_context(), &directory.context(&token), Access::Owner)?;
         Ok((directory, token))
     }
@@ -173,12 +177,21 @@ impl ClusterDirectory {
             .ok_or_else(|| Failure::new(Exit::Usage, format!("{} contains no certificate", path.display())))
     }
 
-    /// Issues a server's certificate with a new key. Also writes its config file, if it has none.
+    /// Issues a server's certificate with a new key. Also writes its config file and prepares its data directory, if it has
+    /// no config file.
     pub fn issue_server(&mut self, name: &Name, entry: &ServerEntry, lifetime: Duration) -> Result<(), Failure> {
         self.write_server_certificate(name, entry, lifetime)?;
         self.servers.insert(name.to_string(), entry.clone());
         self.save_servers()?;
-        if self.server_config(name).exists() { Ok(()) } else { self.write_server_config(name, entry, None) }
+        if self.server_config(name).exists() {
+            return Ok(());
+        }
+        self.prepare_data(name, Intent::NewDisk)?;
+        self.write_server_config(name, entry, None)
+    }
+
+    fn prepare_data(&self, name: &Name, intent: Intent) -> Result<(), Failure> {
+        files::prepare_data(&self.server_folder(name).join(DATA), &Preparation { server: name.clone(), intent })
     }
 
     /// Issues a certificate for `login` (`USER` or `NAMESPACE/USER`), and returns the paths of it and of its key.
@@ -244,7 +257,9 @@ impl ClusterDirectory {
             "# Paths are relative to this file. `restante config example` lists all settings.\n\
              name = {}\n\
              listen = {}\n\
-             data = \"data\"\n\
+             data = \"{DATA}\"\n\
+             # Any other data directory needs `restante prepare` before the first start.\n\
+             require-prepared = true\n\
              \n\
              auth = true\n\
              {admin}\

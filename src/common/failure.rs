@@ -22,9 +22,9 @@ pub enum Exit {
     Unavailable = 4,
     /// The listen address is already in use.
     AddressInUse = 5,
-    /// The data directory is locked, or is not empty when it must be.
+    /// The data directory is locked, is not empty when it must be, or is not prepared.
     DirectoryInUse = 6,
-    /// The data is damaged, or belongs to another version or cluster.
+    /// The data is damaged, belongs to another version or cluster, or is no longer at its path.
     BadData = 7,
     /// The demo or a benchmark found a violated guarantee.
     VerificationFailed = 8,

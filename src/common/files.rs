@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use restante_runtime::{Disk, File, RealDisk};
+use restante_storage::{PREPARED_FILE, Preparation};
 
 use crate::common::failure::{Exit, Failure};
 
@@ -135,6 +136,12 @@ pub fn create_for_data(path: &Path) -> Result<(), Failure> {
         make_private(path);
     }
     Ok(())
+}
+
+/// Marks the data directory at `path` as prepared, and creates it if needed. The mark belongs to the directory's owner.
+pub fn prepare_data(path: &Path, preparation: &Preparation) -> Result<(), Failure> {
+    create_for_data(path)?;
+    replace_for_owner_of(&path.join(PREPARED_FILE), &preparation.to_string(), path)
 }
 
 /// Whether users other than a file's owner have any access to it.

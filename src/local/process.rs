@@ -98,6 +98,8 @@ pub fn command(server: &Server, all: &[Server]) -> Result<Command, Failure> {
     // Loopback addresses do not need `--insecure`.
     command.env_remove("RESTANTE_INSECURE");
     command.env_remove(secrets::TOKEN_VARIABLE);
+    // The parent creates the data directories, whatever a config file or a unit demands.
+    command.env("RESTANTE_REQUIRE_PREPARED", "false");
     // Under systemd, the servers are not the main process of the unit.
     command.env_remove("NOTIFY_SOCKET");
     command.stdin(Stdio::null());

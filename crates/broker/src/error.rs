@@ -41,19 +41,16 @@ pub enum ServerError {
         peer: String,
     },
     /// This replica was replaced, or its server was removed from the cluster.
-    #[error(
-        "{0}; its data is left untouched. To rejoin, add the server again if it was removed, and start it \
-         with an empty data directory"
-    )]
+    #[error("{0}; its data is left untouched")]
     Retired(PeerRejection),
     /// The cluster's feature level, or something else in the log or checkpoint, needs another build.
     #[error("{0}. Its data is intact")]
     Unsupported(Unsupported),
     /// A write or fsync of the WAL or checkpoint failed. Such failures are never retried.
-    #[error("disk failure: {0}; acked messages are safe on the other servers")]
+    #[error("disk failure: {0}")]
     Disk(String),
     /// Raft or a background task stopped.
-    #[error("fatal error: {0}; acked messages are safe on the other servers")]
+    #[error("fatal error: {0}")]
     Stopped(String),
 }
 

@@ -92,7 +92,7 @@ pub use api::security::caller::Caller;
 pub use api::sending::request_reply::{ReplyInbox, RequestOutcome, request_headers};
 pub use api::sending::send::{Outcomes, Placement, ReceiptEntry, Sent};
 pub use api::session::RequestSession;
-pub use api::supervisor::Supervisor;
+pub use api::supervisor::{ClusterIdentity, Supervisor};
 pub use audit_text::AUDIT_TARGET;
 pub use auth::hashes::generate_password;
 pub use auth::jwt::JwtClaims;

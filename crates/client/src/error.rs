@@ -146,8 +146,8 @@ pub enum Error {
     /// permission.
     #[error(transparent)]
     Rejected(#[from] ErrorCode),
-    /// A server belongs to a different cluster than expected, and the client has shut down. If the cluster was
-    /// bootstrapped again or restored from a backup, create a new client.
+    /// Servers of a different cluster have taken the place of the expected one, and the client has shut down. If the
+    /// cluster was bootstrapped again on purpose, create a new client.
     #[error(
         "the server at {address} belongs to cluster {actual}, not to {expected}: the server list \
              mixes clusters, or the cluster was recreated after this client started"

@@ -21,7 +21,8 @@ pub struct ClientSettings {
     /// The server to connect to if it is ready within `connect_timeout`. The client does not return to it after a
     /// failover. Through a load balancer, it reconnects for that long until the balancer picks this server.
     pub preferred_server: Option<Name>,
-    /// The expected cluster id. Defaults to that of the first server reached.
+    /// The id of the only cluster that the client may use. By default it stays with the first cluster that it reaches, and
+    /// moves only to one that was restored from it, once the first has not answered for 5 s.
     pub cluster: Option<ClusterId>,
     /// What to authenticate with. Default: nothing, which suits a client certificate and servers without authentication.
     pub credentials: Option<Credentials>,

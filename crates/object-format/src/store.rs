@@ -65,10 +65,17 @@ impl Store {
     /// # Errors
     /// [`ObjectError`] if the request fails.
     pub async fn clusters(backend: &dyn ObjectStore) -> Result<Vec<ClusterId>, ObjectError> {
-        let list = || async {
-            backend.directories().await.map_err(|error| ObjectError::of_request(&backend.describe(), &error))
-        };
-        Ok(Self::parse_clusters(&RetryPolicy::FIRST_CONTACT.run(&Mutex::default(), list).await?))
+        RetryPolicy::FIRST_CONTACT.run(&Mutex::default(), || Self::clusters_once(backend)).await
+    }
+
+    /// Like [`Self::clusters`], without retries.
+    ///
+    /// # Errors
+    /// [`ObjectError`] if the request fails.
+    pub async fn clusters_once(backend: &dyn ObjectStore) -> Result<Vec<ClusterId>, ObjectError> {
+        let names =
+            backend.directories().await.map_err(|error| ObjectError::of_request(&backend.describe(), &error))?;
+        Ok(Self::parse_clusters(&names))
     }
 
     fn parse_clusters(names: &[String]) -> Vec<ClusterId> {

@@ -704,6 +704,9 @@ pub enum ErrorCode {
         actual: ClusterId,
         /// The cluster that was expected.
         expected: ClusterId,
+        /// The cluster from whose backup `actual` was restored, if the server knows of one. Boxed to keep errors small.
+        #[serde(default, with = "crate::release::v0_4")]
+        restored_from: Option<Box<ClusterId>>,
     },
     /// A frame was malformed, unexpected or too large.
     #[error("malformed frame: {0}")]

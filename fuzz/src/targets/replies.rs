@@ -151,6 +151,7 @@ impl ArbitraryReply {
                 cluster: cluster.map(|n| ClusterId((n % 3).into())),
                 server: name(server),
                 servers: names(servers),
+                related: Box::default(),
             },
             Self::Pong(n) => Reply::Pong(n),
             Self::Redirect(reason) => Reply::Redirect { reason: reason.error_code() },
@@ -324,7 +325,9 @@ impl ArbitraryErrorCode {
                 supported: restante_proto::PEER_VERSIONS,
                 requested: restante_proto::CLIENT_VERSIONS,
             },
-            Self::WrongCluster => ErrorCode::WrongCluster { actual: ClusterId(9), expected: ClusterId(7) },
+            Self::WrongCluster => {
+                ErrorCode::WrongCluster { actual: ClusterId(9), expected: ClusterId(7), restored_from: None }
+            }
             Self::Malformed => ErrorCode::Malformed("because".into()),
         }
     }

@@ -239,6 +239,7 @@ impl Run {
                         cluster: Some(ClusterId(7)),
                         server: name(0),
                         servers,
+                        related: Box::default(),
                     },
                     &[],
                 );

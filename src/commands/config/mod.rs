@@ -110,6 +110,11 @@ pub fn serve_values(command: &Command, matches: &ArgMatches) -> Values {
     settings.filter_map(|setting| setting.value(serve).map(|value| (setting.name, value))).collect()
 }
 
+/// Returns the data directory that the config file names, whatever overrides it.
+pub fn data_in(file: &Path, command: &Command) -> Option<PathBuf> {
+    File::read(file, &schema::settings(command)).ok()?.values().remove("data").map(PathBuf::from)
+}
+
 /// Finds the config path in `--config` or `RESTANTE_CONFIG`. Scans the arguments by hand, because clap would reject
 /// them if the file supplies a required flag.
 fn config_path(given: &[std::ffi::OsString]) -> Option<PathBuf> {

@@ -46,6 +46,17 @@ pub struct Stored {
     pub has_cluster_data: bool,
 }
 
+impl Stored {
+    /// Reads the directory. Blocks.
+    pub fn read(disk: &RealDisk) -> Self {
+        Self {
+            addresses: Addresses::read(disk),
+            owner: DataDirectory::peek_identity(disk).map(|identity| identity.name),
+            has_cluster_data: DataDirectory::has_cluster_data(disk).unwrap_or(true),
+        }
+    }
+}
+
 /// A server's name and addresses, with all defaults applied.
 #[derive(Debug)]
 pub struct Resolved {
@@ -98,14 +109,7 @@ impl Location {
 
     /// Reads the data directory. One that is unreadable counts as empty here, and is reported when it is opened.
     pub fn stored(&self) -> Stored {
-        RealDisk::read_only(&self.data).map_or_else(
-            |_| Stored::default(),
-            |disk| Stored {
-                addresses: Addresses::read(&disk),
-                owner: DataDirectory::peek_identity(&disk).map(|identity| identity.name),
-                has_cluster_data: DataDirectory::has_cluster_data(&disk).unwrap_or(true),
-            },
-        )
+        RealDisk::read_only(&self.data).map_or_else(|_| Stored::default(), |disk| Stored::read(&disk))
     }
 
     /// Combines the flags with what is `stored`. Flags take precedence.

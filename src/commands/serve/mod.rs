@@ -1,6 +1,7 @@
 //! `restante serve`: runs one server.
 
 mod authentication;
+mod directory;
 pub mod listeners;
 pub mod location;
 mod members;
@@ -20,19 +21,22 @@ use std::time::Duration;
 use clap::Args;
 use restante_broker::{ServerError, Settings};
 use restante_proto::monitoring::cluster::VoterCount;
+use restante_proto::wire::peer::PeerRejection;
 use restante_proto::{FeatureLevel, Name, Quotas, limits};
 use restante_runtime::{Disk as _, Host, RealDisk, RealNetwork};
 use restante_server::Server;
 use restante_storage::{OpenError, is_secured, set_secured};
 
 use self::authentication::AuthArgs;
-use self::location::{Location, Resolved, local_address};
+use self::directory::PathWatch;
+use self::location::{Location, Resolved, Stored, local_address};
 use self::members::Recorder;
 use self::mqtt::MqttArgs;
 use self::object_store::ObjectStoreArgs;
 use self::proxy::ProxyArgs;
 use self::reload::Reloader;
 use self::transport::TransportArgs;
+use crate::commands::prepare::open_prepared;
 use crate::common::build::unoptimized_warning;
 use crate::common::failure::{Exit, Failure, with_causes};
 use crate::common::interrupt::{Hangup, Interrupt};
@@ -64,6 +68,10 @@ To run all three on one machine, use: restante cluster")]
 pub struct Serve {
     #[command(flatten)]
     location: Location,
+    /// Start only on a data directory that has data, or that `restante prepare` has marked for this server. Otherwise a
+    /// mount point without its volume passes for a new disk
+    #[arg(long, env = "RESTANTE_REQUIRE_PREPARED")]
+    require_prepared: bool,
     /// Allow a non-loopback address without TLS or authentication. Anyone who can reach the port then has full access
     #[arg(long, env = "RESTANTE_INSECURE")]
     insecure: bool,
@@ -174,27 +182,31 @@ impl Serve {
         self.transport.has_tls()
     }
 
-    /// Runs the server until a signal or a fatal error.
-    pub async fn run(&self, reloader: Reloader) -> Result<(), Failure> {
+    /// Runs the server until a signal or a fatal error. `configured_data` is the data directory in the config file.
+    pub async fn run(&self, reloader: Reloader, configured_data: Option<&Path>) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
         let hangup = Hangup::new()?;
         if let Some(parent) = self.die_with_parent {
             parent::die_with(parent)?;
         }
-        let (server, recorder) = tokio::select! {
+        let (server, recorder, path) = tokio::select! {
             biased;
             // Binding may wait for DNS.
             _ = interrupt.next() => return Ok(()),
-            bound = self.bind() => bound?,
+            bound = self.bind(configured_data) => bound?,
         };
         let broker = server.broker().clone();
         self.log_start(broker.settings());
         let listen = broker.settings().listen.clone();
         restante_runtime::spawn(restante_runtime::blocking(move || location::warn_if_only_local(&listen)));
         systemd::ready();
+        let watched = path.clone();
         let shutdown = async move {
-            let signal = interrupt.next().await;
-            tracing::info!(signal, "shutting down; repeat the signal to exit immediately");
+            tokio::select! {
+                biased;
+                signal = interrupt.next() => tracing::info!(signal, "shutting down; repeat the signal to exit immediately"),
+                failure = watched.changed() => tracing::error!("shutting down, because {failure}"),
+            }
             systemd::stopping();
             interrupt.exit_on_next_signal();
         };
@@ -202,7 +214,12 @@ impl Serve {
         tokio::select! {
             biased;
             stopped = restante_runtime::spawn(server.run(Box::pin(shutdown))) => match stopped {
-                Ok(stopped) => stopped.map_err(|error| to_failure(&error)),
+                Ok(Ok(())) => path.result(),
+                Ok(Err(error)) => {
+                    // A directory that was deleted fails like a disk, perhaps before its path is checked.
+                    restante_runtime::timeout(LAST_CHECK_TIMEOUT, path.check()).await.unwrap_or(Ok(()))?;
+                    Err(to_failure(&error))
+                }
                 Err(error) => std::panic::resume_unwind(error.into_panic()),
             },
             never = reloader.run(&broker, hangup) => match never {},
@@ -212,14 +229,18 @@ impl Serve {
     }
 
     /// Locks the data directory and binds the ports.
-    async fn bind(&self) -> Result<(Server, Recorder), Failure> {
+    async fn bind(&self, configured_data: Option<&Path>) -> Result<(Server, Recorder, Arc<PathWatch>), Failure> {
         let failed = |error: io::Error| Failure::new(Exit::Failed, error.to_string());
         let mut settings = self.settings()?;
         settings.connections = raise_open_file_limit(settings.connections, settings.unauthenticated_connections());
         if settings.auth.is_some() && settings.accepts_plain_peers {
             tracing::warn!("without --peer-ca, anyone who can reach the port for other servers needs no credentials");
         }
-        let disk = Arc::new(RealDisk::new(&self.location.data).map_err(failed)?);
+        let disk = Arc::new(match self.require_prepared {
+            true => open_prepared(&self.location.data, &settings.name, configured_data)?,
+            false => RealDisk::new(&self.location.data).map_err(failed)?,
+        });
+        let path = PathWatch::new(disk.clone());
         if settings.auth.is_none() && is_secured(&*disk).map_err(failed)? {
             let data = self.location.data.display();
             let text = format!("the data directory {data} requires authentication, but --auth is not set");
@@ -246,9 +267,10 @@ impl Serve {
             object_store: self.object_store.store.open()?,
         };
         let server = Server::bind(settings, host).await.map_err(|error| to_failure(&error))?;
-        let stored = self.location.stored();
+        let stored = Stored::read(&disk);
         let settings = server.broker().settings();
         // Only now is the directory locked, and known to be a data directory of this version.
+        path.check().await?;
         files::make_private(&self.location.data);
         if settings.auth.is_some() {
             set_secured(&*disk, true).map_err(failed)?;
@@ -258,7 +280,7 @@ impl Serve {
             // A single server bootstraps at once, and can be restarted from then on only if this is recorded.
             recorder.record(settings, &settings.cluster).await.map_err(failed)?;
         }
-        Ok((server, recorder))
+        Ok((server, recorder, path))
     }
 
     fn log_start(&self, settings: &Settings) {
@@ -271,6 +293,12 @@ impl Serve {
         let address = if is_local { local_address(&settings.listen) } else { settings.address().to_owned() };
         let url = format!("{scheme}://{address}{}/", settings.base_path);
         tracing::info!("the data is in {}, and the web console is at {url}", data.display());
+        if !self.require_prepared {
+            tracing::info!(
+                "the guard against an unmounted volume is off: without --require-prepared, an empty data directory counts \
+                 as a new disk"
+            );
+        }
         if let Some(location) = &self.object_store.store.object_store {
             let encryption = if settings.object_store.keys.is_some() { "encrypted" } else { "not encrypted" };
             tracing::info!("the object store is {location}, and new objects are {encryption}");
@@ -367,12 +395,31 @@ fn to_failure(error: &ServerError) -> Failure {
         )
         | ServerError::Unsupported(_)
         | ServerError::OtherServer { .. } => Exit::BadData,
-        ServerError::Retired(_) => Exit::Removed,
-        ServerError::Disk(_) => Exit::DiskFailed,
+        ServerError::Retired(PeerRejection::Retired { .. }) => {
+            return Failure::new(Exit::Removed, error.to_string()).hint(
+                "If this server has run without its volume, its current data lies under the mount point. Unmount the\n\
+                 volume and start the server on that data, or move that data onto the volume in place of this.\n\
+                 Otherwise move this data away, run `restante prepare`, and start the server. It can then join only\n\
+                 while the other servers have a leader, so delete nothing until it has caught up.",
+            );
+        }
+        ServerError::Retired(_) => {
+            return Failure::new(Exit::Removed, error.to_string())
+                .hint("To rejoin, add the server again, move its data away, run `restante prepare`, and start it.");
+        }
+        ServerError::Disk(_) => {
+            return Failure::new(Exit::DiskFailed, with_causes(error)).hint(
+                "Check the device and the kernel log. A restart verifies the data. In a cluster of three or more servers,\n\
+                 the others have every acked message. A single server has the only copy, so keep its data directory.",
+            );
+        }
         ServerError::Io(_) | ServerError::Data(OpenError::Io(_)) | ServerError::Stopped(_) => Exit::Failed,
     };
     Failure::new(exit, with_causes(error))
 }
+
+/// How long a failed server waits for the check of its path, which a failed disk may block.
+const LAST_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// File descriptors reserved for the WAL, the checkpoint and outgoing peer connections.
 const RESERVED_FILES: u64 = 256;

@@ -58,7 +58,7 @@ enum Command {
     },
     /// Add a server to the cluster and wait until it has caught up
     ///
-    /// Start the new server with an empty data directory and a --cluster list containing itself and at least one
+    /// Start the new server on a directory from `restante prepare`, with a --cluster list containing itself and at least one
     /// member. Once it has caught up, it becomes a voter if the cluster has too few, and is a non-voter otherwise.
     #[command(after_long_help = "\
 Example:
@@ -259,7 +259,7 @@ async fn add(connection: &Connection, server: &ServerAddress, wait: bool, output
     done.map_err(|error| failed(error, "add", name))?;
     if !wait {
         return output.print(&Outcome { server: name, state: "added" }, |_| {
-            format!("{name} was added; start it with an empty data directory, and it will catch up")
+            format!("{name} was added; start it on a directory from `restante prepare`, and it will catch up")
         });
     }
     let mut progress = Progress::new();

@@ -55,6 +55,8 @@ expect("the bucket exists", create_bucket)
 ok("object-store", "create-key", "store.key")
 os.environ["RESTANTE_ENCRYPTION_KEY"] = os.path.abspath("store.key")
 
+# Without access to the store, the servers cannot tell that it holds no earlier cluster.
+ok("prepare", "--new-cluster", "--name", "a", "--data", "old/a")
 cluster = start_cluster("old", AWS_SECRET_ACCESS_KEY="wrong")
 expect("wrong credentials are reported", lambda: "denied access" in restante("status").stdout)
 ok("topic", "retain", "orders")

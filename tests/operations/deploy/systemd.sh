@@ -17,9 +17,17 @@ restante context import /tmp/restante-cluster/admin.toml
 install -D -m 644 restante.sysusers /etc/sysusers.d/restante.conf
 install -m 644 restante.service /etc/systemd/system/
 systemd-sysusers
-install -D -t /etc/restante -m 640 -g restante /tmp/restante-cluster/servers/a/*
+install -D -t /etc/restante -m 640 -g restante /tmp/restante-cluster/servers/a/*.*
 sed -i 's|^data = .*|data = "/var/lib/restante"|' /etc/restante/restante.toml
 systemctl daemon-reload
+# The unit has the guard, even with a config file that lacks it.
+sed -i /^require-prepared/d /etc/restante/restante.toml
+if systemctl start restante; then exit 1; fi
+wait_until eval 'journalctl -u restante | grep "was not prepared"'
+systemctl stop restante
+echo "ok: the unit refuses a directory that is not prepared"
+
+restante prepare --config /etc/restante/restante.toml
 systemctl enable --now restante
 echo "ok: the unit starts without the other servers"
 

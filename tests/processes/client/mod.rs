@@ -8,3 +8,4 @@ mod runs;
 mod rust_examples;
 mod subscriptions;
 mod topics;
+mod two_clusters;

@@ -61,7 +61,7 @@ async fn empty_disk_rejoins_with_new_replica_id_and_votes() {
     cluster.kill(leader);
     fs::rename(cluster.data(leader), &new).unwrap();
     fs::rename(&kept, cluster.data(leader)).unwrap();
-    run_briefly(&mut cluster.serve(leader)).fails(10, "start it with an empty data directory");
+    run_briefly(&mut cluster.serve(leader)).fails(10, "its current data lies under the mount point");
     fs::rename(cluster.data(leader), &kept).unwrap();
     fs::rename(&new, cluster.data(leader)).unwrap();
     cluster.start_server(leader);
@@ -87,7 +87,7 @@ fn stale_disk_is_rejected_after_all_disks_were_replaced() {
     cluster.kill(2);
     fs::rename(cluster.data(2), &new).expect("move directory");
     fs::rename(&kept, cluster.data(2)).expect("move directory back");
-    run_briefly(&mut cluster.serve(2)).fails(10, "start it with an empty data directory");
+    run_briefly(&mut cluster.serve(2)).fails(10, "its current data lies under the mount point");
 }
 
 /// Two clusters use the same server names, and one lists an address of the other by mistake.

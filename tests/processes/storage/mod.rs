@@ -8,3 +8,4 @@ mod foreign_files;
 mod full_disk;
 mod released_data;
 mod space;
+mod volumes;

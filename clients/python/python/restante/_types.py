@@ -118,7 +118,7 @@ class ConnectOptions(TypedDict, total=False):
     preferred_server: str | None
     """The name of the server to connect to first."""
     cluster: str | None
-    """The expected `Status.cluster`. Default: that of the first server reached."""
+    """The only `Status.cluster` to accept. Default: the first that is reached, or one that was restored from it."""
     agent: str
     """The name and version of the application, for the servers' logs."""
     allow_plaintext_credentials: bool

@@ -27,7 +27,8 @@ function runExitTasks(): void {
 }
 
 function toResponse(response: http.IncomingMessage): HttpResponse {
-  return { status: response.statusCode ?? 0, body: response.setEncoding("utf8") };
+  const header = (name: string) => response.headers[name]?.toString();
+  return { status: response.statusCode ?? 0, header, body: response.setEncoding("utf8") };
 }
 
 function network({ ca, cert, key }: TlsOptions): Network {

@@ -57,6 +57,8 @@ export interface HttpRequest {
 
 export interface HttpResponse {
   status: number;
+  /** Returns the header with this name, which is in lower case. */
+  header(name: string): string | undefined;
   body: AsyncIterable<string>;
 }
 

@@ -16,7 +16,8 @@ const network: Network = {
     try {
       // `keepalive` lets a page that is being left close its producer.
       const response = await fetch(url, { ...request, credentials: "omit", keepalive: request.method === "DELETE" });
-      return { status: response.status, body: read(response) };
+      const header = (name: string) => response.headers.get(name) ?? undefined;
+      return { status: response.status, header, body: read(response) };
     } catch (cause) {
       // A browser reports a forbidden origin in the same way as a server that is down.
       throw new Error("the request failed; is the server up, and this page in its --allow-origin?", { cause });

@@ -2,6 +2,7 @@ import { TIMER_MS_MAX } from "../arguments.js";
 import { type Deferred, deferred, startTimeout } from "../async.js";
 import { fromProblem, InvalidArgumentError, RejectedError, type RestanteError } from "../errors.js";
 import type { HttpResponse, Network } from "../platform/platform.js";
+import type { ClusterPin } from "./cluster-pin.js";
 
 /** A server that has answered this recently needs no health check, in milliseconds. */
 const FRESH_MS = 1000;
@@ -33,6 +34,7 @@ export class Server {
   constructor(
     readonly url: string,
     private readonly network: Network,
+    private readonly cluster: ClusterPin,
     private readonly timeoutMs: number,
     private readonly onLateAnswer: (server: Server) => void,
   ) {}
@@ -87,7 +89,10 @@ export class Server {
     try {
       // Any status will do, because a proxy may forward only `/v1`.
       const url = `${this.url}/health/live`;
-      await readText(await this.network.request({ method: "GET", url, headers: {}, signal: request.signal }));
+      const headers = this.cluster.headers();
+      const response = await this.network.request({ method: "GET", url, headers, signal: request.signal });
+      await readText(response);
+      this.cluster.observe(this.url, response, false);
       const isLate = this.#overdue.has(request);
       if (isLate) this.#roundTripMs = undefined;
       this.recordAnswer(performance.now() - started);

@@ -12,6 +12,7 @@ import {
 } from "../errors.js";
 import { type HttpResponse, type Network, NotSent, type Platform } from "../platform/platform.js";
 import { checkToken, type Settings } from "../settings.js";
+import { ClusterPin } from "./cluster-pin.js";
 import { DeclaredQueues } from "./declared-queues.js";
 import { RecentDelays } from "./recent-delays.js";
 import { Server, Silence } from "./server.js";
@@ -28,6 +29,8 @@ const JOB_POLLS_MAX = 256;
 const WATCH_MS = 1000;
 /** The slowest upload that is waited for, in characters per millisecond. */
 const UPLOAD_RATE = 100;
+/** Attempts in a row that must find another cluster before a call fails. A load balancer may lead to both. */
+const WRONG_CLUSTER_ATTEMPTS = 8;
 
 export type Query = Record<string, string | number | boolean | undefined>;
 
@@ -75,6 +78,7 @@ export function isOutage(error: unknown): boolean {
 
 export class Transport {
   readonly network: Network;
+  readonly cluster: ClusterPin;
   readonly #servers: Server[];
   #current = 0;
   /** The number of calls in progress. */
@@ -93,9 +97,10 @@ export class Transport {
     readonly platform: Platform,
   ) {
     this.network = platform.network(settings.tls);
+    this.cluster = new ClusterPin(settings.servers.length > 1, (message) => this.warn(message));
     const onLateAnswer = (server: Server) => this.#returnTo(server);
     this.#servers = settings.servers.map(
-      (url) => new Server(url, this.network, settings.connectTimeoutMs, onLateAnswer),
+      (url) => new Server(url, this.network, this.cluster, settings.connectTimeoutMs, onLateAnswer),
     );
   }
 
@@ -153,12 +158,14 @@ export class Transport {
 
   /** Sends a request, and returns as soon as the response begins. */
   async open(server: Server, route: Route, signal: AbortSignal): Promise<HttpResponse> {
-    const headers = { ...route.headers, ...(await this.credentials()) };
+    const headers = { ...route.headers, ...this.cluster.headers(), ...(await this.credentials()) };
     const body = typeof route.body === "object" ? JSON.stringify(route.body) : route.body;
     if (body !== undefined) headers["content-type"] = "application/json";
     signal.throwIfAborted();
     const url = this.url(server, route.path, route.query);
-    return this.network.request({ method: route.method, url, headers, body, signal });
+    const response = await this.network.request({ method: route.method, url, headers, body, signal });
+    this.cluster.observe(server.url, response, response.status < 300);
+    return response;
   }
 
   url(server: Server, path: string, query: Query = {}): string {
@@ -196,6 +203,7 @@ export class Transport {
     const deadline = () => due + (isExtended ? this.#delays.extraMs + this.server.distanceMs : 0);
     const failures = new Map<Server, unknown>();
     let isUnknown = false;
+    let wrongClusters = 0;
     let mayRenewToken = typeof this.settings.token === "function";
     const final = (error: unknown) => (isUnknown && !call.onUnknown ? asUnknown(error) : error);
 
@@ -209,6 +217,7 @@ export class Transport {
           // The health check keeps a server that is down from making the outcome unknown.
           if (server.answeredAt === undefined || effect === "once") await server.checkAlive();
           signal.throwIfAborted();
+          this.cluster.admit(server.url, action);
           mayBeSent = true;
           const started = performance.now();
           const result = await attempt(server, signal);
@@ -229,7 +238,10 @@ export class Transport {
           mayRenewToken = false;
           continue;
         }
-        if (!isTransient(error) && !hasCode(error, "wrong_address")) {
+        // A server's own rejection does not count. The next attempt finds out whether its cluster was restored.
+        wrongClusters = hasCode(error, "wrong_cluster") && error.problem === undefined ? wrongClusters + 1 : 0;
+        if (wrongClusters >= Math.max(WRONG_CLUSTER_ATTEMPTS, this.#servers.length)) throw final(error);
+        if (!isTransient(error) && !hasCode(error, "wrong_address", "wrong_cluster")) {
           // These errors do not depend on what an earlier attempt has done.
           throw hasCode(error, "invalid", "invalid_setting", "too_large", "stale_lease") ? error : final(error);
         }

@@ -258,7 +258,12 @@ export class Consumer {
     }
     signal.throwIfAborted();
     const identity = { request_id: this.#requestId, consumer: this.#id, connection: ++this.#attempts };
-    const url = transport.url(server, this.#path, { ...this.query, ...identity, ticket });
+    const url = transport.url(server, this.#path, {
+      ...this.query,
+      ...identity,
+      ticket,
+      cluster: transport.cluster.id,
+    });
     const attached = deferred();
     const end = (error: unknown) => this.#end(connection, error);
     const socket = transport.network.socket(url.replace(/^http/, "ws"), headers, {

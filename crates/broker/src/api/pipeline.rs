@@ -94,7 +94,8 @@ impl Caller {
         let node = self.broker().0.process.node().ok_or(ErrorCode::NoLeader)?;
         let actual = node.replica.me.cluster;
         if let Some(expected) = expected.filter(|expected| *expected != actual) {
-            return Err(ErrorCode::WrongCluster { actual, expected });
+            let restored_from = node.registry.lock().restored_from.map(Box::new);
+            return Err(ErrorCode::WrongCluster { actual, expected, restored_from });
         }
         self.standing(Some(&node))?;
         let (id, wake) = node.registry.open_session(actual, self.author())?;
@@ -124,6 +125,7 @@ impl Broker {
                 cluster: None,
                 server: self.settings().name.clone(),
                 servers: self.settings().servers(),
+                related: Box::default(),
             },
         }
     }

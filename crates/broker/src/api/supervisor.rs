@@ -4,8 +4,9 @@ use std::future::Future;
 use std::io;
 use std::sync::Arc;
 
-use restante_proto::ServerAddress;
 use restante_proto::security::auth::TokenHash;
+use restante_proto::wire::client::RelatedClusters;
+use restante_proto::{ClusterId, ServerAddress};
 use restante_runtime::{Host, WatchSender, watch};
 use restante_storage::DataDirectory;
 
@@ -24,6 +25,17 @@ pub struct Supervisor {
     broker: Broker,
     directory: DataDirectory,
     stopping: WatchSender<bool>,
+}
+
+/// The cluster that a server belongs to.
+#[derive(Debug, Clone, Copy)]
+pub struct ClusterIdentity {
+    /// The cluster's id.
+    pub id: ClusterId,
+    /// Whether a majority is known to share the id. Until then the bootstrap may be repeated, with another id.
+    pub is_confirmed: bool,
+    /// The other clusters that clients should know of.
+    pub related: RelatedClusters,
 }
 
 impl Broker {
@@ -57,6 +69,13 @@ impl Broker {
     /// is starting or belongs to no cluster.
     pub fn members(&self) -> Option<Vec<ServerAddress>> {
         Some(self.0.process.node()?.replica.servers().into_iter().map(|row| row.server).collect())
+    }
+
+    /// This server's cluster. `None` while it is starting or belongs to none.
+    pub fn cluster_identity(&self) -> Option<ClusterIdentity> {
+        let node = self.0.process.node()?;
+        let related = node.registry.lock().related_clusters();
+        Some(ClusterIdentity { id: node.replica.me.cluster, is_confirmed: node.replica.is_confirmed(), related })
     }
 
     /// Replaces the [metrics token](crate::AuthSettings::metrics_token_hash).

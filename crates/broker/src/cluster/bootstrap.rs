@@ -13,6 +13,9 @@
 //!
 //! Servers restored from a backup bootstrap like empty ones, provided that all hold the same backup. A restored
 //! directory never joins an existing cluster, because that would discard its contents.
+//!
+//! An empty directory may also be a mount point without its volume. So empty servers bootstrap no cluster beside an object
+//! store that holds an earlier one, unless the operator has allowed it in the directory's [`Preparation`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -27,8 +30,9 @@ use restante_proto::wire::peer::{
 use restante_proto::{ClusterId, Name, RequestId, ServerAddress, Timestamp};
 use restante_runtime as runtime;
 use restante_runtime::{Host, Probe};
-use restante_storage::{DataDirectory, Identity, RestoreInfo};
+use restante_storage::{DataDirectory, Identity, Intent, Preparation, RestoreInfo};
 
+use crate::cluster::earlier::EarlierClusters;
 use crate::config::settings::{START_GRACE, Settings};
 use crate::error::ServerError;
 use crate::raft::link::{LinkError, PeerLink};
@@ -135,6 +139,7 @@ pub(crate) async fn find_identity(
     let mut rounds = 0;
     let mut unused_since = None;
     let mut join_timeout = JOIN_TIMEOUT;
+    let mut earlier = EarlierClusters::default();
     let since =
         |first: &mut Option<_>| runtime::now().saturating_duration_since(*first.get_or_insert_with(runtime::now));
     *server.state.lock() = Some(me.clone());
@@ -167,6 +172,13 @@ pub(crate) async fn find_identity(
         }
         let mut problems = Vec::new();
         let decided = decide(name, &me, servers, &answers, rounds, &mut problems);
+        let decided = match find_obstacle(server, &me, &decided, rounds, &mut earlier).await {
+            Some(obstacle) => {
+                problems.push(obstacle);
+                Decision::Wait
+            }
+            None => decided,
+        };
         if !matches!(decided, Decision::Bootstrap(_)) {
             unused_since = None;
         }
@@ -204,7 +216,13 @@ pub(crate) async fn find_identity(
                     // The disk joined and its server was removed before the reply arrived.
                     Ok(BootstrapReply::Retired) => return Ok(None),
                     Ok(BootstrapReply::Rejected(reason)) => {
-                        problems.push(format!("{} rejected the join request: {reason}", member.name));
+                        let advice = match me.quarantined {
+                            true => "",
+                            false => {
+                                ". The data directory is empty: if its volume is not mounted, mount it and restart"
+                            }
+                        };
+                        problems.push(format!("{} rejected the join request: {reason}{advice}", member.name));
                         None
                     }
                     Ok(other) => {
@@ -221,7 +239,7 @@ pub(crate) async fn find_identity(
                     }
                 }
             }
-            Decision::Wait => None,
+            Decision::AwaitRecord | Decision::Wait => None,
         };
         if let Some(identity) = identity {
             // Stop reporting an empty disk now, although the identity is not written yet.
@@ -245,6 +263,42 @@ pub(crate) async fn find_identity(
         }
         *server.state.lock() = Some(BootstrapState { problems, ..me.clone() });
         runtime::sleep(PROBE_INTERVAL).await;
+    }
+}
+
+/// Returns why the empty directory must not be taken for a new disk or a new cluster, as `decided` would, and what to do.
+async fn find_obstacle(
+    server: &Bootstrapper,
+    me: &BootstrapState,
+    decided: &Decision,
+    round: u32,
+    earlier: &mut EarlierClusters,
+) -> Option<String> {
+    let name = &server.settings.name;
+    // The mark is read each time, because the operator may change it while the server waits.
+    let intent = async || {
+        let disk = server.host.disk.clone()?;
+        let preparation = runtime::blocking(move || Preparation::read(&*disk)).await.ok()??;
+        (preparation.server == *name).then_some(preparation.intent)
+    };
+    let check_store = async |earlier: &mut EarlierClusters| {
+        let store = server.host.object_store.as_deref().filter(|_| me.backup.is_none())?;
+        if intent().await == Some(Intent::NewCluster) {
+            return None;
+        }
+        earlier.obstacle(store, &server.settings.servers().first()?.name).await
+    };
+    match decided {
+        Decision::Bootstrap(_) => check_store(earlier).await,
+        // The first server decides. The others look too, so that their logs say why it does not.
+        Decision::AwaitRecord if round >= QUIET_ROUNDS => check_store(earlier).await,
+        Decision::Join(member) if !me.quarantined && intent().await == Some(Intent::FirstStart) => Some(format!(
+            "the data directory is as `restante init` wrote it, but {} belongs to a cluster that was bootstrapped without \
+             it. If the volume of {name} is not mounted, mount it and restart. If the disk is new, run `restante prepare` \
+             on {name}",
+            member.name
+        )),
+        _ => None,
     }
 }
 
@@ -299,6 +353,8 @@ enum Decision {
     Adopt(Identity),
     /// All servers are empty, and this one writes the bootstrap record.
     Bootstrap(Vec<BootstrapMember>),
+    /// All servers are empty, and another one writes the bootstrap record.
+    AwaitRecord,
     /// A cluster exists without this disk: join through this member.
     Join(ServerAddress),
     Wait,
@@ -382,9 +438,9 @@ fn decide(
             .is_some_and(|bootstrap_record| was_never_adopted(bootstrap_record, name, &empty))
     {
         problems.push(
-            "this server has quarantined data, so it can join a cluster but not bootstrap one. If the \
-                 cluster never existed or is abandoned, move quarantine/ out of the data directory and \
-                 restart"
+            "this server has quarantined data, so it can join a cluster but not bootstrap one. If no other server \
+             has the data, rescue it with `restante backup --from DIR/quarantine/NAME --allow-damaged`. If the \
+             cluster never existed or is abandoned, move quarantine/ out of the data directory and restart"
                 .to_owned(),
         );
         return Decision::Wait;
@@ -398,7 +454,7 @@ fn decide(
         });
         return Decision::Bootstrap(initial_members.collect());
     }
-    Decision::Wait
+    if empty.len() == servers.len() { Decision::AwaitRecord } else { Decision::Wait }
 }
 
 /// Whether no quorum ever had `bootstrap_record`, so that nothing was ever committed: at least half of its servers
@@ -544,7 +600,7 @@ mod tests {
             initial_members.iter().map(|f| (f.replica_id, f.disk)).collect::<Vec<_>>(),
             [(1, 7), (2, 8), (3, 9)]
         );
-        assert_eq!(decision("b", false, vec![empty(8), empty(9)]).0, Decision::Wait);
+        assert_eq!(decision("b", false, vec![empty(8), empty(9)]).0, Decision::AwaitRecord);
         let silent = || Err(io::Error::from(io::ErrorKind::ConnectionRefused));
         assert_eq!(decision("a", false, vec![empty(8), silent()]).0, Decision::Wait);
         assert_eq!(decision("a", false, vec![empty(8), Ok(BootstrapReply::Quarantined)]).0, Decision::Wait);

@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 pub(crate) mod announcer;
 pub(crate) mod bootstrap;
+mod earlier;
 pub(crate) mod features;
 pub(crate) mod join;
 pub(crate) mod leader;

@@ -352,7 +352,7 @@ impl Peers {
         if verdict.peers.keys().chain(before.peers.keys()).all(|id| state(before, id) == state(verdict, id)) {
             return;
         }
-        let rows = replica.servers();
+        let rows = replica.running_servers();
         for (name, _) in self.down.extract_if(.., |name, _| rows.iter().all(|row| row.server.name != *name)) {
             routine.end(&Condition::Unreachable(name));
         }

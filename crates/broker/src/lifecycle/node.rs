@@ -112,6 +112,7 @@ impl Node {
             settings.batch_commands,
             settings.batch_limits,
         ));
+        registry.lock().restored_from = directory.restore_info().map(|info| info.from);
         registry.lock().batcher.time = state_machine.time();
         registry.set_access_revision(state_machine.access_revision());
         let clock = Arc::new(LocalClock::new(boot, state_machine.stamp()));

@@ -67,6 +67,11 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
         return link.writer.put(peer::HELLO_REPLY, &HelloReply::Rejected(PeerRejection::NotReady)).await;
     };
     if let Some(rejection) = node.replica.check_hello(&hello) {
+        if let Some(other) = hello.cluster.filter(|other| *other != node.replica.me.cluster)
+            && node.replica.membership().membership().nodes().count() == 1
+        {
+            node.registry.lock().record_claim(other);
+        }
         if should_log_rejection(process) {
             tracing::warn!(from = %hello.name, replica_id = hello.from, %rejection, "rejected a peer connection");
         }

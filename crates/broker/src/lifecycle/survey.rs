@@ -196,7 +196,9 @@ async fn request_once(
         return Err(format!("the server at {address} is {}", report.status.server));
     }
     match report.status.cluster.zip(own.cluster) {
-        Some((theirs, ours)) if theirs != ours => Err(format!("the server at {address} belongs to cluster {theirs}")),
+        Some((theirs, ours)) if theirs != ours => {
+            Err(format!("the server at {address} belongs to cluster {theirs}; check that its volume is mounted"))
+        }
         _ => Ok(report),
     }
 }

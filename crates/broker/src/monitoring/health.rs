@@ -3,7 +3,7 @@
 use restante_proto::monitoring::cluster::{Problem, ServerState, Severity};
 use restante_proto::monitoring::health::Impairment;
 use restante_proto::wire::client::{DiskStatus, ServerInfo};
-use restante_proto::{ErrorCode, Name};
+use restante_proto::{ErrorCode, Name, ReplicaId};
 
 use crate::controller::{SLOW_SYNC_TIME, Verdict};
 use crate::raft::Finding;
@@ -134,7 +134,7 @@ pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Op
                  entries and serves no clients"
             );
             let action = format!(
-                "Stop {name}, move {path} away and keep it for a bug report, then start {name} with an empty data directory."
+                "Stop {name}, move {path} away and keep it for a bug report, run `restante prepare`, and start {name}."
             );
             add(Severity::Critical, "state_diverged", message, &action);
         }
@@ -175,6 +175,18 @@ pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Op
         let message = format!("{name} is unfit to lead: {}", Impairment::PoorLinks);
         add(Severity::Warning, "poor_links", message, "Check the firewalls and the MTU between the servers.");
     }
+    if let Some(successor) = successor(replica) {
+        let message = format!(
+            "{name} runs on a disk that is being replaced: another data directory has joined under its name as replica \
+             {successor}, as when a server starts without its volume"
+        );
+        let action = format!(
+            "This disk keeps its vote until the other has caught up, so nothing is lost. If the other is not running, wait \
+             until all other servers are up, stop {name}, move the contents of {path} away, run `restante prepare`, and \
+             start {name}. Do that for one server at a time."
+        );
+        add(Severity::Warning, "disk_replaced", message, &action);
+    }
     super::object_store::find_problems(replica, &mut add);
     problems.extend(super::certificates::certificate_problems(&replica.settings));
     problems.extend(servers.iter().filter_map(clock_skew));
@@ -183,6 +195,27 @@ pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Op
         problems.push(problem(Severity::Info, "paused", None, message, "Run `restante resume` to start them."));
     }
     problems
+}
+
+/// Reports that this single server runs at the address of another cluster's member.
+pub(crate) fn second_cluster(replica: &Replica, registry: &SessionRegistry) -> Option<Problem> {
+    let other = registry.lock().related_clusters().claimed_by?;
+    let name = &replica.me.name;
+    let message = format!(
+        "{name} is a cluster of its own at the address of a member of cluster {other}: it may have started without its volume"
+    );
+    let action = format!(
+        "Stop {name}, save what it has stored with `restante backup --from {}`, mount the volume, and start {name}. If it \
+         is meant to be separate, run `restante server remove` in the other cluster.",
+        replica.disk.files.describe()
+    );
+    Some(problem(Severity::Critical, "second_cluster", Some(name), message, action))
+}
+
+/// The replica that has joined under this server's name, and so has retired this one.
+fn successor(replica: &Replica) -> Option<ReplicaId> {
+    let state = replica.store.state_machine.lock();
+    state.server(&replica.me.name)?.replica_id.filter(|_| state.is_retired(replica.me.replica_id))
 }
 
 fn clock_skew(row: &ServerInfo) -> Option<Problem> {

@@ -19,7 +19,7 @@ use restante_storage::{CheckpointUsage, DataDirectory};
 use crate::cluster::bootstrap::BootstrapState;
 use crate::config::settings::Settings;
 use crate::monitoring::certificates::certificate_problems;
-use crate::monitoring::health::{local_problems, problem, readiness, state};
+use crate::monitoring::health::{local_problems, problem, readiness, second_cluster, state};
 use crate::monitoring::object_store;
 use crate::monitoring::server_limits::reached_server_limits;
 use crate::registry::SessionRegistry;
@@ -55,7 +55,8 @@ pub(crate) async fn startup_report(
     };
     let waiting = |reason| {
         let message = format!("{} is waiting to bootstrap or join: {reason}", settings.name);
-        let action = "Start the other servers, and check that the names and addresses in --cluster are right.";
+        let action = "If this server has run before, check that its volume is mounted. Otherwise start the other servers, \
+                      and check that the names and addresses in --cluster are right.";
         problem(Severity::Warning, "waiting_to_join", Some(&settings.name), message, action)
     };
     let local_problems = problems.iter().map(waiting).chain(certificate_problems(settings)).collect();
@@ -200,7 +201,7 @@ impl Drop for ProbeGuard {
 
 /// The part of the report that needs no I/O.
 fn cached_report(replica: &Replica, registry: &SessionRegistry, disk: Option<DiskStatus>) -> Report {
-    let servers = replica.servers();
+    let servers = replica.running_servers();
     let metrics = replica.raft.metrics().borrow_watched().clone();
     let unavailable = registry.lock().unavailable.clone();
     let has_contact = unavailable != Some(ErrorCode::NoLeader);
@@ -215,6 +216,7 @@ fn cached_report(replica: &Replica, registry: &SessionRegistry, disk: Option<Dis
     };
     let mut local_problems = local_problems(replica, &servers, disk.as_ref());
     local_problems.extend(reached_server_limits(replica));
+    local_problems.extend(second_cluster(replica, registry));
     let mut problems: Vec<String> = local_problems.iter().map(|p| format!("{}. {}", p.message, p.action)).collect();
     problems.extend(servers.iter().filter_map(|row| Some(format!("{}: {}", row.server.name, row.problem.as_ref()?))));
     let peers = servers.iter().filter_map(|row| peer_record(replica, row)).collect();

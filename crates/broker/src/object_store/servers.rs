@@ -41,6 +41,12 @@ pub(super) async fn keep_marker(replica: &Replica, objects: &Objects) {
     let mut leader = replica.leader();
     let mut backoff = Backoff::default();
     let mut stall_backoff = Backoff::default();
+    // A bootstrap that no majority has adopted may be repeated. Its marker would pass for that of an earlier cluster.
+    while leader.current().is_none() && !replica.is_confirmed() {
+        if !leader.changed().await {
+            return;
+        }
+    }
     let mut renewed_at = runtime::now();
     loop {
         leader.refresh();

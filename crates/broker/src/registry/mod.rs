@@ -35,11 +35,12 @@ pub(crate) mod watchers;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use restante_proto::messaging::consumer::ConsumerLink;
 use restante_proto::routing::ConnectionId;
-use restante_proto::wire::client::Reply;
+use restante_proto::wire::client::{RelatedClusters, Reply};
 use restante_proto::{ClusterId, ErrorCode, Id, Name, Origin, ServerAddress};
 use restante_runtime::Instant;
 use rustc_hash::FxHashMap;
@@ -59,6 +60,9 @@ use crate::registry::routes::Route;
 use crate::registry::send_window::SendWindow;
 use crate::registry::streams::Streams;
 use crate::registry::watchers::Watchers;
+
+/// How long a claim of another cluster counts. Its servers repeat it for as long as they run.
+const CLAIM_LIFETIME: Duration = Duration::from_secs(5);
 
 /// Identifies a session on this server. Later sessions have larger ids.
 pub(crate) type SessionId = u64;
@@ -113,6 +117,10 @@ pub(crate) struct RegistryState {
     connections: FxHashMap<ConnectionId, SessionId>,
     /// Since when those sessions have waited for this server to find a leader.
     outage_since: Option<Instant>,
+    /// See [`RelatedClusters::restored_from`].
+    pub restored_from: Option<ClusterId>,
+    /// The other cluster that has last taken this server for one of its members, and when.
+    claim: Option<(ClusterId, Instant)>,
     /// The unapplied commands that have results, in batch order.
     routes: VecDeque<Route>,
     /// Consumers attached through this server's sessions, by the id of the inbox or of the queue consumer.
@@ -158,6 +166,8 @@ impl SessionRegistry {
             producers: FxHashMap::default(),
             connections: FxHashMap::default(),
             outage_since: None,
+            restored_from: None,
+            claim: None,
             routes: VecDeque::new(),
             consumers: FxHashMap::default(),
             may_be_paused: true,
@@ -332,7 +342,18 @@ impl RegistryState {
             cluster,
             server: self.server_name.clone(),
             servers: self.servers.clone(),
+            related: Box::new(self.related_clusters()),
         }
+    }
+
+    /// Records that a server of the cluster `other` has taken this one for a member.
+    pub fn record_claim(&mut self, other: ClusterId) {
+        self.claim = Some((other, restante_runtime::now()));
+    }
+
+    pub fn related_clusters(&self) -> RelatedClusters {
+        let claim = self.claim.filter(|(_, at)| restante_runtime::now() < *at + CLAIM_LIFETIME);
+        RelatedClusters { restored_from: self.restored_from, claimed_by: claim.map(|(other, _)| other) }
     }
 
     pub fn redirect_session(&mut self, id: SessionId, reason: &ErrorCode) {

@@ -17,8 +17,19 @@ use crate::raft::{Member, StoredMembership, TypeConfig};
 use crate::replica::Replica;
 
 impl Replica {
-    /// The cluster's servers as this one knows them, sorted by name.
+    /// The cluster's servers as this one knows them, sorted by name. A server has two replicas while a new disk catches up,
+    /// and is described by the newer.
     pub fn servers(&self) -> Vec<ServerInfo> {
+        self.servers_by(|row| row.replica_id)
+    }
+
+    /// Like [`Self::servers`], but describes a server by its older replica if only that is running. It still votes.
+    pub fn running_servers(&self) -> Vec<ServerInfo> {
+        self.servers_by(|row| (row.reachable, row.replica_id))
+    }
+
+    /// Describes each server by its replica with the highest `rank`.
+    fn servers_by<R: Ord>(&self, rank: impl Fn(&ServerInfo) -> R) -> Vec<ServerInfo> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership().clone();
         let voters = voters_of(&metrics);
@@ -64,9 +75,8 @@ impl Replica {
                 zone: entry_of(&member.name).and_then(|server| server.zone.clone()),
                 clock_skew_ms: skews.get(&id).copied().filter(|_| reachable),
             };
-            // A server has two replica ids while a new disk catches up. Report the newer.
             match rows.iter_mut().find(|r| r.server.name == row.server.name) {
-                Some(known) if known.replica_id < row.replica_id => *known = row,
+                Some(known) if rank(known) < rank(&row) => *known = row,
                 Some(_) => {}
                 None => rows.push(row),
             }
@@ -94,6 +104,11 @@ impl Replica {
         let current = self.store.state_machine.lock().feature_level();
         self.reached_level.fetch_max(current.0, Ordering::Relaxed);
         if required <= current { Ok(()) } else { Err(ErrorCode::FeatureLevel { required, current }) }
+    }
+
+    /// Whether this replica has applied an entry of a leader, which proves that a majority shares its cluster id.
+    pub fn is_confirmed(&self) -> bool {
+        self.store.applied_id().is_some_and(|id| *id.leader_id > 0)
     }
 
     /// The newest membership in this replica's log.

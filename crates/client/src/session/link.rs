@@ -6,13 +6,14 @@ use bytes::BytesMut;
 
 use super::background::{Attempt, AttemptId, Background, Step};
 use super::bandwidth::BandwidthEstimate;
+use super::cluster_pin::ClusterPin;
 use super::heartbeat::{Heartbeat, INTERVALS};
 use super::login::Login;
 use super::servers::{Servers, is_revocation};
 use super::{ClientSession, Error, Output};
 use crate::settings::ClientSettings;
 use restante_proto::security::auth::{AuthFailure, Secret};
-use restante_proto::wire::client::{REQUEST_KIND, Request};
+use restante_proto::wire::client::{REQUEST_KIND, RelatedClusters, Request};
 use restante_proto::wire::frame;
 use restante_proto::{AccessKind, CLIENT_MAGIC, CLIENT_VERSIONS, ClusterId, ErrorCode, Name, ServerAddress};
 use restante_runtime::tls::TlsError;
@@ -46,7 +47,7 @@ pub(super) struct ServerLink {
     connect_time: Duration,
     /// How long the last answer to a `Hello` took.
     handshake_time: Duration,
-    cluster: Option<ClusterId>,
+    cluster: ClusterPin,
     heartbeat: Heartbeat,
     last_sent: Duration,
     bandwidth: BandwidthEstimate,
@@ -90,7 +91,7 @@ impl ServerLink {
             background: Background::default(),
             connect_time: Duration::ZERO,
             handshake_time: Duration::ZERO,
-            cluster: settings.cluster,
+            cluster: ClusterPin::new(settings.cluster),
             heartbeat: Heartbeat::default(),
             last_sent: Duration::ZERO,
             bandwidth: BandwidthEstimate::default(),
@@ -251,7 +252,7 @@ impl ClientSession {
         self.control.extend_from_slice(&CLIENT_MAGIC);
         let hello = Request::Hello {
             versions: CLIENT_VERSIONS,
-            cluster: self.link.cluster,
+            cluster: self.link.cluster.id(),
             agent: self.settings.agent.clone(),
             credentials: self.link.login.present(),
             namespace: self.settings.namespace.clone(),
@@ -426,17 +427,29 @@ impl ClientSession {
         cluster: Option<ClusterId>,
         server: Name,
         servers: &[ServerAddress],
+        related: RelatedClusters,
     ) -> Result<(), &'static str> {
         let Phase::Handshake { .. } = self.link.phase else { return Err("duplicate Welcome") };
         let address = self.link.servers.address().to_owned();
-        // A server that is not in contact with a cluster sends no cluster id.
-        if let Some(cluster) = cluster {
-            let expected = *self.link.cluster.get_or_insert(cluster);
-            if expected != cluster {
-                self.on_connection_rejected(now, ErrorCode::WrongCluster { actual: cluster, expected });
+        // The client's other addresses then lead to the real cluster.
+        if let Some(other) = related.claimed_by.filter(|_| self.link.cluster.id().is_none())
+            && self.settings.servers.len() > servers.len()
+        {
+            let cause = format!("it is a cluster of its own at an address of cluster {other}; is its volume mounted?");
+            self.drop_link(now, cause);
+            return Ok(());
+        }
+        match (cluster, self.link.cluster.id()) {
+            (Some(actual), Some(expected)) if actual != expected => {
+                self.on_other_cluster(now, actual, expected, related.restored_from);
                 return Ok(());
             }
-            self.link.servers.accepted();
+            (Some(cluster), _) => {
+                self.link.cluster.on_welcome(cluster, related.restored_from);
+                self.link.servers.accepted();
+            }
+            // A server that is not in contact with a cluster sends no cluster id.
+            (None, _) => self.link.cluster.on_leaderless_welcome(),
         }
         self.outputs.extend(self.link.background.take_all().map(Output::Cancel));
         self.link.servers.learn(&server, servers);
@@ -482,6 +495,27 @@ impl ClientSession {
         Ok(())
     }
 
+    /// Leaves a server of the cluster `actual`. The client ends only if such servers have taken the place of its own cluster,
+    /// and were not restored from it.
+    fn on_other_cluster(
+        &mut self,
+        now: Duration,
+        actual: ClusterId,
+        expected: ClusterId,
+        restored_from: Option<ClusterId>,
+    ) {
+        let cause = format!("it belongs to cluster {actual}, not to {expected}");
+        let ServerLink { cluster, servers, .. } = &mut self.link;
+        let may_succeed = !servers.is_on_detour() && cluster.on_other(now, servers.address(), actual, restored_from);
+        if !may_succeed && !servers.is_outside_cluster() {
+            return self.fail_permanently(now, cause, |address| Error::WrongCluster { address, actual, expected });
+        }
+        if cluster.id() == Some(actual) {
+            tracing::warn!(gone = %expected, restored = %actual, "continuing with a cluster that was restored from a backup");
+        }
+        self.drop_link(now, cause);
+    }
+
     /// Abandons a handshake in favour of the address that has just been selected.
     fn reconnect_at_once(&mut self, now: Duration) {
         self.outputs.push_back(Output::Disconnect);
@@ -491,10 +525,8 @@ impl ClientSession {
 
     pub(super) fn on_connection_rejected(&mut self, now: Duration, error_code: ErrorCode) {
         match error_code {
-            ErrorCode::WrongCluster { actual, expected } if !self.link.servers.is_on_detour() => {
-                let address = self.link.servers.address().to_owned();
-                self.outputs.push_back(Output::Disconnect);
-                self.end(Error::WrongCluster { address, actual, expected });
+            ErrorCode::WrongCluster { actual, expected, restored_from } => {
+                self.on_other_cluster(now, actual, expected, restored_from.map(|origin| *origin));
             }
             ErrorCode::Unauthenticated(AuthFailure::Throttled { retry_after_ms }) => {
                 self.drop_link(now, error_code.to_string());

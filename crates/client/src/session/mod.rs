@@ -10,6 +10,7 @@ mod acks;
 mod background;
 mod bandwidth;
 mod byte_queue;
+mod cluster_pin;
 mod consumers;
 mod heartbeat;
 mod implicit;
@@ -243,9 +244,9 @@ impl ClientSession {
             Reply::Welcome { versions, .. } if versions.negotiate(CLIENT_VERSIONS).is_none() => {
                 self.on_connection_rejected(now, ErrorCode::Version { supported: versions, requested: CLIENT_VERSIONS })
             }
-            Reply::Welcome { versions, cluster, server, servers } => {
+            Reply::Welcome { versions, cluster, server, servers, related } => {
                 self.link.server_versions = versions;
-                self.on_welcome(now, cluster, server, &servers)?
+                self.on_welcome(now, cluster, server, &servers, *related)?
             }
             Reply::Pong(sequence) => self.link.on_pong(now, sequence),
             Reply::Redirect { reason } => self.on_redirect(now, &reason),

@@ -188,6 +188,11 @@ impl Servers {
         self.addresses().collect::<Vec<_>>().join(", ")
     }
 
+    /// Whether the cluster is reached directly, and does not list the current server, whose errors then say nothing about it.
+    pub(super) fn is_outside_cluster(&self) -> bool {
+        self.reach == Reach::Direct && !self.candidates[self.current].advertised
+    }
+
     /// Records that the current server failed with an error that retrying will not resolve.
     pub(super) fn failed_permanently(&mut self, error: Error) {
         if self.is_on_detour() {

@@ -270,14 +270,16 @@ impl Handler {
             Request::Hello { cluster, .. } => {
                 let actual = self.faults.lock().cluster.unwrap_or(CLUSTER);
                 match cluster {
-                    Some(expected) if expected != actual => {
-                        Reply::Rejected { request_id: None, error_code: ErrorCode::WrongCluster { actual, expected } }
-                    }
+                    Some(expected) if expected != actual => Reply::Rejected {
+                        request_id: None,
+                        error_code: ErrorCode::WrongCluster { actual, expected, restored_from: None },
+                    },
                     _ => Reply::Welcome {
                         versions: restante_proto::CLIENT_VERSIONS,
                         cluster: Some(actual),
                         server: self.name.clone(),
                         servers: self.servers.clone(),
+                        related: Box::default(),
                     },
                 }
             }

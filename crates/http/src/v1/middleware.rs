@@ -1,4 +1,4 @@
-//! Middleware of `/v1` and the pages: the origin check, CORS, the connection limit, authentication and the query check.
+//! Middleware of `/v1` and the pages: the origin check, CORS, the cluster check, the connection limit, authentication and the query check.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
 use super::authentication::authenticate;
+use super::cluster_check::{self, check_cluster};
 use super::problem::Problem;
 use super::query::Query;
 use super::routes::{events, query_parameters};
@@ -28,7 +29,9 @@ pub(crate) fn with_middleware(routes: Router) -> Router {
         .allow_origin(AllowOrigin::mirror_request())
         .allow_methods([Method::GET, Method::POST, Method::PUT, Method::PATCH, Method::DELETE])
         .allow_headers(AllowHeaders::mirror_request())
-        .expose_headers([RETRY_AFTER, HeaderName::from_static("restante-from")])
+        .expose_headers(
+            [&[RETRY_AFTER, HeaderName::from_static("restante-from")][..], &cluster_check::HEADERS].concat(),
+        )
         .max_age(PREFLIGHT_MAX_AGE)
         .vary([ORIGIN, ACCESS_CONTROL_REQUEST_HEADERS]);
     routes
@@ -37,6 +40,7 @@ pub(crate) fn with_middleware(routes: Router) -> Router {
         .layer(from_fn(authenticate))
         .layer(from_fn(check_connection_limit))
         .layer(from_fn(keep_event_sources_reconnecting))
+        .layer(from_fn(check_cluster))
         .layer(cors)
         .layer(from_fn(check_origin))
 }

@@ -4,6 +4,7 @@
 //! regenerate `openapi.json` with `RESTANTE_WRITE_GOLDEN=1 cargo test -p restante-http embedded_document`.
 
 mod authentication;
+mod cluster_check;
 mod extract;
 mod handler;
 mod headers;

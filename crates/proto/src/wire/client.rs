@@ -151,6 +151,15 @@ impl Request {
     }
 }
 
+/// Other clusters that a client may meet at the same addresses.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RelatedClusters {
+    /// The cluster from whose backup this one was restored. A server that has joined later does not know it.
+    pub restored_from: Option<ClusterId>,
+    /// A running cluster that takes this single server for one of its members, as after a start without its data.
+    pub claimed_by: Option<ClusterId>,
+}
+
 /// A frame from a server to a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
@@ -165,6 +174,9 @@ pub enum Reply {
         server: Name,
         /// All servers, in name order.
         servers: Vec<ServerAddress>,
+        /// The other clusters that the client should know of.
+        #[serde(default, with = "crate::release::v0_4")]
+        related: Box<RelatedClusters>,
     },
     /// Reply to [`Request::Ping`].
     Pong(u64),

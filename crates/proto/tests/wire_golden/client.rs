@@ -16,7 +16,7 @@ use restante_proto::request::query::{Answer, Query};
 use restante_proto::security::auth::{AuthFailure, Credentials, Secret, TokenId};
 use restante_proto::wire::client::{
     Delivery, DeliveryRun, DiskCondition, DiskStatus, MemoryStatus, OutcomeRun, QuarantineInfo, REPLY_KIND,
-    REQUEST_KIND, Reply, Request, SendFailure, ServerInfo, Status, StatusDetail,
+    REQUEST_KIND, RelatedClusters, Reply, Request, SendFailure, ServerInfo, Status, StatusDetail,
 };
 use restante_proto::wire::frame;
 use restante_proto::{
@@ -387,12 +387,50 @@ mod replies {
         vec![
             (
                 "",
-                Reply::Welcome { versions: VERSIONS, cluster: Some(ClusterId(REQUEST_ID)), server: name("a"), servers },
+                Reply::Welcome {
+                    versions: VERSIONS,
+                    cluster: Some(ClusterId(REQUEST_ID)),
+                    server: name("a"),
+                    servers,
+                    related: Box::default(),
+                },
                 b"",
             ),
             (
                 ".before-bootstrap",
-                Reply::Welcome { versions: VERSIONS, cluster: None, server: name("a"), servers: vec![] },
+                Reply::Welcome {
+                    versions: VERSIONS,
+                    cluster: None,
+                    server: name("a"),
+                    servers: vec![],
+                    related: Box::default(),
+                },
+                b"",
+            ),
+            (
+                ".related",
+                Reply::Welcome {
+                    versions: VERSIONS,
+                    cluster: Some(ClusterId(REQUEST_ID)),
+                    server: name("a"),
+                    servers: vec![],
+                    related: Box::new(RelatedClusters {
+                        restored_from: Some(ClusterId(1)),
+                        claimed_by: Some(ClusterId(2)),
+                    }),
+                },
+                b"",
+            ),
+            (
+                ".restored-cluster",
+                Reply::Rejected {
+                    request_id: None,
+                    error_code: ErrorCode::WrongCluster {
+                        actual: ClusterId(REQUEST_ID),
+                        expected: ClusterId(1),
+                        restored_from: Some(Box::new(ClusterId(1))),
+                    },
+                },
                 b"",
             ),
             ("", Reply::Pong(300), b""),
@@ -645,7 +683,7 @@ mod error_codes {
             ErrorCode::DiskFull,
             ErrorCode::TooManyConnections { limit: 10_000 },
             ErrorCode::Version { supported: VERSIONS, requested: VersionRange { min: 1, max: 2 } },
-            ErrorCode::WrongCluster { actual: ClusterId(REQUEST_ID), expected: ClusterId(1) },
+            ErrorCode::WrongCluster { actual: ClusterId(REQUEST_ID), expected: ClusterId(1), restored_from: None },
             ErrorCode::Malformed("a frame of no bytes".to_owned()),
             ErrorCode::NoSuchServer,
             ErrorCode::AddressMismatch { address: "127.0.0.1:8083".to_owned() },

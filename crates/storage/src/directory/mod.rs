@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! lock            held by the running process
+//! prepared        the server that an empty directory is meant for; removed once there is an identity
 //! manifest        magic number, format, disk id and creation time
 //! identity        cluster, server name and replica id; absent until the server joins
 //! addresses       the server's name, port and peers at its last start; only a source of defaults
@@ -19,6 +20,7 @@
 mod addresses;
 mod diverged;
 mod object_store;
+mod prepared;
 mod quarantine;
 mod restore;
 mod secured;
@@ -33,6 +35,7 @@ use serde::{Deserialize, Serialize};
 pub use self::addresses::Addresses;
 pub use self::diverged::{read_divergence, write_divergence};
 pub use self::object_store::{has_object_store, set_has_object_store};
+pub use self::prepared::{Intent, PREPARED_FILE, Preparation};
 pub use self::restore::{RestoreGuard, RestoreInfo};
 pub use self::secured::{is_secured, set_secured};
 use crate::small_file::{self, FileKind, ReadError};
@@ -51,7 +54,7 @@ const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 10 };
 const IDENTITY: &str = "identity";
 const IDENTITY_KIND: FileKind = FileKind { magic: *b"RSTIDEN\n", format: 1 };
 /// The top-level entries of a data directory. Any other entry means that the directory is not one.
-const KNOWN_ENTRIES: [&str; 17] = [
+const KNOWN_ENTRIES: [&str; 18] = [
     addresses::FILE,
     addresses::TEMPORARY_FILE,
     ADMIN_TOKEN_FILE,
@@ -64,6 +67,7 @@ const KNOWN_ENTRIES: [&str; 17] = [
     "identity.new",
     "log",
     "checkpoint",
+    PREPARED_FILE,
     "quarantine",
     restore::FILE,
     "restored.new",
@@ -332,6 +336,10 @@ impl DataDirectory {
             }
             None => None,
         };
+        // A crash may have left the mark, or it was copied here again along with the configuration.
+        if identity.is_some() {
+            Self::remove_preparation(&*disk);
+        }
         // The previous process may have crashed between a rename and its sync.
         disk.sync_directory("")?;
         let quarantine = Self::read_quarantined(&*disk)?;
@@ -368,7 +376,15 @@ impl DataDirectory {
     pub fn set_identity(&mut self, identity: Identity) -> io::Result<()> {
         small_file::write(&*self.disk, "", IDENTITY, IDENTITY_KIND, &frame::encode(&identity))?;
         self.identity = Some(identity);
+        Self::remove_preparation(&*self.disk);
         Ok(())
+    }
+
+    /// Ignores errors, because the mark means nothing beside an identity, and the next start tries again.
+    fn remove_preparation(disk: &dyn Disk) {
+        if disk.list("").is_ok_and(|names| names.iter().any(|name| name == PREPARED_FILE)) {
+            let _ = Preparation::remove(disk);
+        }
     }
 
     /// Assigns a new disk id to a directory that belongs to no cluster, so that it is not mistaken for a retired disk.

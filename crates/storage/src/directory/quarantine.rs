@@ -5,17 +5,18 @@
 
 use std::io;
 
-use super::{addresses, secured};
+use super::{PREPARED_FILE, addresses, secured};
 use crate::small_file;
 use restante_proto::wire::client::QuarantineInfo;
 use restante_runtime::{Disk, OpenMode};
 
-const DIRECTORY: &str = "quarantine";
+pub(super) const DIRECTORY: &str = "quarantine";
 const MARKER_FILE: &str = "setting-aside";
 const REASON_FILE: &str = "reason.txt";
 /// Entries that are never moved.
-const NOT_MOVED: [&str; 7] = [
+const NOT_MOVED: [&str; 8] = [
     "lock",
+    PREPARED_FILE,
     DIRECTORY,
     MARKER_FILE,
     addresses::FILE,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DataDirectory, IDENTITY, KNOWN_ENTRIES, OpenError, quarantine, set_secured};
+use super::{DataDirectory, IDENTITY, KNOWN_ENTRIES, OpenError, PREPARED_FILE, quarantine, set_secured};
 use crate::small_file::{self, FileKind, ReadError};
 use restante_proto::ClusterId;
 use restante_proto::wire::frame;
@@ -80,7 +80,7 @@ impl RestoreGuard {
             // The restore may have completed some of the directories. One that a server has used is never replaced.
             let has_remains = was_interrupted && matches!(read(&**disk), Ok(Some(_)));
             let is_expendable = |name: &str| match name {
-                "lock" | "restored.new" => true,
+                "lock" | "restored.new" | PREPARED_FILE => true,
                 IDENTITY | "log" | "quarantine" => false,
                 _ => quarantine::IGNORED.contains(&name) || (has_remains && KNOWN_ENTRIES.contains(&name)),
             };

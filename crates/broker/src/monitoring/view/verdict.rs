@@ -66,12 +66,20 @@ fn has_slow_disk(survey: &Survey, server: &Name) -> bool {
 fn leadership(survey: &Survey, view: &ClusterView) -> Option<Problem> {
     let ClusterView { answered_by, voters, voters_reachable, .. } = view;
     let is_starting = |server: &ServerView| server.details.as_ref().is_some_and(|details| details.role == "starting");
+    let is_rejoining = |server: &&ServerView| server.details.as_ref().is_some_and(|details| details.role == "joining");
     let (code, message, action) = if view.leader.is_some() {
         return None;
     } else if *voters == 0 && (view.cluster.is_some() || view.servers.iter().any(is_starting)) {
         ("no_leader", "there is no leader: the servers are starting".to_owned(), "Wait.".to_owned())
+    } else if *voters == 0 && view.servers.iter().any(|server| is_rejoining(&server)) {
+        let quarantined = names(view.servers.iter().filter(is_rejoining));
+        let message = format!("no running server has the cluster's data: it was quarantined on {quarantined}");
+        let action = "Start the servers that still have theirs. If there are none, rescue the quarantined data with \
+                      `restante backup --from DIR --allow-damaged`, and restore it.";
+        ("no_data", message, action.to_owned())
     } else if *voters == 0 {
-        let action = "Start every server in --cluster, each with the same list.";
+        let action = "If the cluster has run before, check that the servers' volumes are mounted. Otherwise start every \
+                      server in --cluster, each with the same list.";
         ("not_bootstrapped", "the cluster is not bootstrapped yet".to_owned(), action.to_owned())
     } else if *voters_reachable <= voters / 2 {
         let message = format!(
@@ -80,8 +88,8 @@ fn leadership(survey: &Survey, view: &ClusterView) -> Option<Problem> {
             voters / 2 + 1
         );
         let action = format!(
-            "Start the missing servers. If they are running, {answered_by} is cut off from them: repair the network, and \
-             ask another server. If their data is lost, see `restante backup --help`."
+            "Start the missing servers, with their volumes mounted. If they are running, {answered_by} is cut off from \
+             them: repair the network, and ask another server. If their data is lost, see `restante backup --help`."
         );
         ("no_quorum", message, action)
     } else {
@@ -116,7 +124,7 @@ fn server_problem(survey: &Survey, view: &ClusterView, server: &ServerView) -> O
             (Warning, "server_unreachable", format!("{name} is unreachable{reason}"), action)
         }
         ServerState::NotStarted if view.voters > 0 => {
-            let action = format!("Start {name} with an empty data directory, or run `restante server remove {name}`.");
+            let action = format!("Start {name} with a new data directory, or run `restante server remove {name}`.");
             (Info, "not_started", format!("{name} was added but has not joined"), action)
         }
         ServerState::Starting if view.voters > 0 && !has_explained => {

@@ -120,7 +120,13 @@ fn one_of_two_servers_ends_a_client_that_cannot_reach_the_other() {
     harness.session.connected(harness.now);
     let versions = restante_proto::CLIENT_VERSIONS;
     let servers = vec![address("a"), address("b")];
-    harness.reply(&Reply::Welcome { versions, cluster: Some(ClusterId(7)), server: name("a"), servers });
+    harness.reply(&Reply::Welcome {
+        versions,
+        cluster: Some(ClusterId(7)),
+        server: name("a"),
+        servers,
+        related: Box::default(),
+    });
     harness.session.disconnected(harness.now, "removed");
     while let Some(dialed) = harness.try_next_address() {
         assert!(harness.now < ms(5000), "the client keeps trying");

@@ -22,7 +22,13 @@ impl Harness {
         self.session.connected(self.now);
         let cluster = Some(ClusterId(7));
         let servers = ["a", "b", "c"].map(address).into();
-        self.reply(&Reply::Welcome { versions: CLIENT_VERSIONS, cluster, server: name(server), servers });
+        self.reply(&Reply::Welcome {
+            versions: CLIENT_VERSIONS,
+            cluster,
+            server: name(server),
+            servers,
+            related: Box::default(),
+        });
     }
 
     /// Refuses every dial of the gateway, and returns the first other address.
@@ -92,7 +98,7 @@ fn errors_at_advertised_addresses_do_not_end_the_client() {
         harness.session.credentials_withheld(harness.now);
         harness.next_detour();
         harness.session.connected(harness.now);
-        let error_code = ErrorCode::WrongCluster { actual: ClusterId(8), expected: ClusterId(7) };
+        let error_code = ErrorCode::WrongCluster { actual: ClusterId(8), expected: ClusterId(7), restored_from: None };
         harness.reply(&Reply::Rejected { request_id: None, error_code });
     }
     assert_eq!(harness.session.ended, None);
@@ -161,7 +167,13 @@ fn isolated_server_does_not_hide_a_revocation() {
             harness.session.connected(harness.now);
             if turns.next() == Some("a") {
                 let servers = ["a", "b", "c"].map(address).into();
-                harness.reply(&Reply::Welcome { versions: CLIENT_VERSIONS, cluster: None, server: name("a"), servers });
+                harness.reply(&Reply::Welcome {
+                    versions: CLIENT_VERSIONS,
+                    cluster: None,
+                    server: name("a"),
+                    servers,
+                    related: Box::default(),
+                });
                 harness.reply(&Reply::Redirect { reason: ErrorCode::NoLeader });
             } else {
                 harness.reply(&rejected);
@@ -184,7 +196,8 @@ fn server_that_welcomes_and_falls_silent_does_not_hide_a_revocation() {
             harness.session.connected(harness.now);
             let server = name("a");
             let servers = ["a", "b", "c"].map(address).into();
-            let welcome = Reply::Welcome { versions: CLIENT_VERSIONS, cluster: None, server, servers };
+            let welcome =
+                Reply::Welcome { versions: CLIENT_VERSIONS, cluster: None, server, servers, related: Box::default() };
             if turns.next() == Some("a") {
                 harness.reply(&welcome);
                 harness.now += ms(1000);

@@ -13,6 +13,7 @@ fn first_welcome_pins_the_cluster_id() {
         cluster: Some(ClusterId(cluster)),
         server: name("a"),
         servers: vec![address("a")],
+        related: Box::default(),
     };
     harness.reply(&welcome(7));
     harness.session.disconnected(harness.now, "gone");
@@ -20,6 +21,15 @@ fn first_welcome_pins_the_cluster_id() {
     harness.session.connected(harness.now);
     assert_eq!(harness.sent(), [Sent::Hello(Some(ClusterId(7)))]);
     harness.reply(&welcome(8));
+    assert!(!harness.session.link.is_up() && harness.session.ended.is_none(), "its own server may return");
+    // Now the other cluster is at every address, also at that of its own server.
+    for _ in 0..10 {
+        if harness.session.ended.is_none() {
+            harness.next_address();
+            harness.session.connected(harness.now);
+            harness.reply(&welcome(8));
+        }
+    }
     assert!(matches!(harness.session.ended, Some(Error::WrongCluster { .. })));
     assert!(matches!(harness.take_outputs().last(), Some(Output::Finish)));
 }
@@ -30,7 +40,13 @@ fn client_needs_a_common_version_and_ignores_unknown_replies() {
     harness.next_address();
     harness.session.connected(harness.now);
     let versions = restante_proto::VersionRange { min: 98, max: 99 };
-    harness.reply(&Reply::Welcome { versions, cluster: None, server: name("a"), servers: Vec::new() });
+    harness.reply(&Reply::Welcome {
+        versions,
+        cluster: None,
+        server: name("a"),
+        servers: Vec::new(),
+        related: Box::default(),
+    });
     assert!(!harness.session.link.is_up());
     harness.connect();
     let unknown = frame::Frame { kind: REPLY_KIND, payload: frame::encode(&(1000u32, "fields")) };
@@ -44,7 +60,13 @@ fn operation_that_the_server_does_not_know_fails_without_being_sent() {
     harness.next_address();
     harness.session.connected(harness.now);
     let supported = restante_proto::VersionRange { min: 13, max: 13 };
-    harness.reply(&Reply::Welcome { versions: supported, cluster: None, server: name("a"), servers: Vec::new() });
+    harness.reply(&Reply::Welcome {
+        versions: supported,
+        cluster: None,
+        server: name("a"),
+        servers: Vec::new(),
+        related: Box::default(),
+    });
     harness.sent();
     harness.session.operate(harness.now, Operation::TakeDigest, 1);
     harness.session.operate(harness.now, Operation::ReadClock, 2);
@@ -105,6 +127,7 @@ fn defaults_skip_silent_servers_and_connect_over_a_slow_link() {
         cluster: Some(ClusterId(7)),
         server: name("c"),
         servers: vec![address("c")],
+        related: Box::default(),
     });
     assert!(harness.session.link.is_up());
 }
@@ -147,6 +170,7 @@ fn stale_server_list_does_not_rule_out_preferred_server() {
             cluster,
             server: name(server),
             servers,
+            related: Box::default(),
         });
         wanted
     };
@@ -298,6 +322,7 @@ fn welcome_at(at: &str) -> Reply {
         cluster: Some(ClusterId(7)),
         server: name(&at[..1]),
         servers: vec![address("a"), address("b"), address("c")],
+        related: Box::default(),
     }
 }
 

@@ -197,6 +197,7 @@ impl Harness {
             cluster: Some(ClusterId(7)),
             server,
             servers,
+            related: Box::default(),
         });
         Some(wanted)
     }

@@ -1,0 +1,69 @@
+// Clients whose addresses lead to more than one cluster.
+
+import assert from "node:assert/strict";
+import { rmSync } from "node:fs";
+import { join } from "node:path";
+import { type TestContext, test } from "node:test";
+import type { Job } from "restante";
+import { RESTANTE } from "../../../tests/harness/harness.mjs";
+import { Cluster, run, setTimeoutMs, until } from "./cluster.js";
+
+/** Starts a single server with the queue `jobs`. */
+async function single(t: TestContext): Promise<Cluster> {
+  const cluster = new Cluster({ names: ["a"] });
+  t.after(() => cluster.close());
+  await cluster.start();
+  await cluster.api("PUT", "/queues/jobs", {});
+  return cluster;
+}
+
+async function payloads(cluster: Cluster): Promise<string[]> {
+  const { messages } = await cluster.api("GET", "/queues/jobs/messages");
+  return messages.map((message: { payload: string }) => message.payload);
+}
+
+/** Replaces the data of the server, with that of a backup if there is one. */
+async function replaceData(cluster: Cluster, backup?: string): Promise<void> {
+  const data = join(cluster.folder, "a");
+  await cluster.kill("a");
+  rmSync(data, { recursive: true });
+  if (backup) await run(RESTANTE, ["restore", backup, "--data", data]);
+  await cluster.heal();
+}
+
+test("a client does not fail over to another cluster", async (t) => {
+  const own = await single(t);
+  const other = await single(t);
+  const client = own.connect(t, { servers: [...own.servers, ...other.servers] });
+  await client.queue("jobs").send("before");
+  await own.kill("a");
+  setTimeoutMs(client, 1000);
+  await assert.rejects(client.queue("jobs").send("meanwhile"), /belongs to cluster/);
+  setTimeoutMs(client, 60_000);
+  await own.heal();
+  await client.queue("jobs").send("after");
+  assert.deepEqual(await payloads(other), []);
+  assert.ok((await payloads(own)).includes("after"));
+});
+
+test("a client follows a restore, but not a cluster that has started empty", async (t) => {
+  const cluster = await single(t);
+  const backup = join(cluster.folder, "backup");
+  await run(RESTANTE, ["backup", backup, "--servers", cluster.servers.join()]);
+  const client = cluster.connect(t);
+  const handled: string[] = [];
+  const worker = client.worker({ jobs: (job: Job) => void handled.push(job.text()) });
+  await worker.start();
+
+  await replaceData(cluster, backup);
+  await client.queue("jobs").info();
+  await client.queue("jobs").send("restored");
+  await until(() => handled.includes("restored"));
+  assert.match(client.warnings.join(), /restored from a backup/);
+  worker.stop();
+  await worker.run();
+
+  await replaceData(cluster);
+  await assert.rejects(client.queue("jobs").declare(), { code: "wrong_cluster" });
+  assert.deepEqual((await cluster.api("GET", "/queues")).queues, []);
+});
