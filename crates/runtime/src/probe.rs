@@ -263,8 +263,8 @@ probes! {
     MovedPeerReportedItself,
     /// A referral had an address that the replicated state does not list.
     MovedPeerReferred,
-    /// A heartbeat timed out, and its connection was kept for the next one.
-    CancelledHeartbeatKeptConnection,
+    /// The stream on a connection to a peer ended, and the connection was kept for the next one.
+    PeerLinkKept,
     /// A connection to a peer was dropped because an append got no reply.
     AppendTimedOut,
     /// Entries or a commit index were sent to a follower after a delay, because nothing waited for them.

@@ -22,7 +22,7 @@ use crate::history::{Label, brief};
 use crate::scenario::{FrameDecoder, FrameSummary, Traffic};
 
 /// The peer frames whose payload is not shown.
-const PLAIN_FRAMES: [(u8, Traffic, &str); 13] = [
+const PLAIN_FRAMES: [(u8, Traffic, &str); 14] = [
     (peer::SNAPSHOT_CHUNK, Traffic::Snapshot, "Snapshot chunk"),
     (peer::SNAPSHOT_END, Traffic::Snapshot, "End of the snapshot"),
     (peer::SNAPSHOT_KEEPALIVE, Traffic::Snapshot, "Snapshot installation in progress"),
@@ -33,6 +33,7 @@ const PLAIN_FRAMES: [(u8, Traffic, &str); 13] = [
     (peer::STATUS, Traffic::Heartbeat, "Status"),
     (peer::PROBE, Traffic::Heartbeat, "Probe"),
     (peer::PING, Traffic::Heartbeat, "Ping"),
+    (peer::END_STREAM, Traffic::Heartbeat, "End of the stream"),
     (peer::RELAY, Traffic::Other, "Relayed publishes"),
     (peer::READ_INDEX, Traffic::Other, "Read index requested"),
     (peer::READ_INDEX_REPLY, Traffic::Other, "Read index confirmed"),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use restante_runtime::Event;
 use restante_sim::history::{Action, History, Observation};
 use restante_sim::search::parallel::{all_cores, map_ordered};
 
@@ -86,9 +87,30 @@ fn failover_is_as_fast_after_slow_disks_or_a_long_partition() {
             format!("{LAN}\nprotocols library\nslow-disk-ms 5000\nduration 45s\n{earlier}at 36s for 9s pause leader");
         let history = passes(&plan).history;
         let paused_at = Duration::from_secs(36);
-        let is_election = |event: &_| matches!(event, restante_runtime::Event::Role { is_leader: true, .. });
+        let is_election = |event: &_| matches!(event, Event::Role { is_leader: true, .. });
         let election = history.server_events.iter().find(|(at, _, event)| *at > paused_at && is_election(event));
         let (at, ..) = election.expect("a new leader");
         assert!(*at <= paused_at + TARGET / 2, "elected at {at:?} after\n{earlier}");
     }
+}
+
+/// Without a new connection, the time of a TLS handshake cannot add to the pause.
+#[test]
+fn change_of_leader_opens_no_connection_for_raft_forwarding_or_reads() {
+    let changes = "at 3s for 1s transfer b\nat 5s for 1s transfer c\nat 7s for 1s transfer a\nat 8s for 1s transfer b";
+    let outcome = passes(&format!("{LAN}\nprotocols library\nduration 10s\n{changes}"));
+    // From 10 s on, the servers also connect to exchange their history.
+    let is_during_changes = |at: &Duration| (3..10).contains(&at.as_secs());
+    let events = outcome.history.server_events.iter().filter(|(at, ..)| is_during_changes(at));
+    let elections = events.filter(|(_, _, event)| matches!(event, Event::Role { is_leader: true, .. })).count();
+    assert!(elections >= 3, "{elections} elections");
+    let is_dial = |line: &&String| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [_, at, "a" | "b" | "c", "net.connect", ..] => {
+            is_during_changes(&Duration::from_secs_f64(at.parse().expect("a time")))
+        }
+        _ => false,
+    };
+    let dials: Vec<_> = outcome.lines.iter().filter(is_dial).collect();
+    // The server that gets an operator's request may connect to the leader to pass it on.
+    assert!(dials.len() <= changes.lines().count(), "{dials:#?}");
 }

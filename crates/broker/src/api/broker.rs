@@ -26,8 +26,8 @@ use crate::monitoring::usage::Usage;
 use crate::pool::{FairPool, Holder, Turns};
 
 /// Connections allowed beyond the limit, for peers and for clients that only get an error. Any more are closed
-/// immediately. Every other server keeps up to four open to the leader.
-const EXTRA_CONNECTIONS: usize = 4 * limits::SERVERS_MAX;
+/// immediately. A non-voter keeps up to five open to a voter, and each of the few voters up to eight.
+const EXTRA_CONNECTIONS: usize = 6 * limits::SERVERS_MAX;
 
 /// Maximum number of connections to the peer port that have not authenticated.
 const UNAUTHENTICATED_PEERS_MAX: usize = 64;

@@ -29,16 +29,18 @@ pub(crate) async fn ask_leader(replica: &Replica, request: LeaderRequest) -> Res
         return answer_as_leader(replica, &request).await;
     }
     let member = replica.member(leader).ok_or(ErrorCode::NoLeader)?;
-    let hello = replica.me.hello(leader, Purpose::LeaderRequest);
-    // A leader that accepts no new connections may still answer on the existing ones. Only probes reveal that.
-    replica.signals.update_leader(watch.term(), |signals| signals.asked_at = Some(runtime::now()));
+    let term = watch.term();
     let call = async {
-        let mut link = tokio::select! {
+        let link = tokio::select! {
             biased;
-            link = replica.addresses.dial(&*replica.host.network, &member, &hello) => {
-                link.inspect_err(|_| runtime::probe(Probe::LeaderRequestDialFailed)).ok()?
-            }
+            link = replica.dialer.link(&member, Some(leader), Purpose::LeaderRequest) => link,
             _ = watch.changed() => return None,
+        };
+        let Ok(mut link) = link else {
+            runtime::probe(Probe::LeaderRequestDialFailed);
+            // A leader that accepts no new connections may still answer on the existing ones. Only probes reveal that.
+            replica.signals.update_leader(term, |signals| signals.request_dial_failed_at = Some(runtime::now()));
+            return None;
         };
         link.request::<_, peer::LeaderReply>(peer::LEADER_REQUEST, &request, peer::LEADER_REPLY).await.ok()
     };
@@ -124,7 +126,8 @@ async fn is_available(replica: &Replica, id: ReplicaId) -> bool {
         return true;
     }
     let Some(member) = replica.member(id) else { return false };
-    replica.addresses.dial(&*replica.host.network, &member, &replica.me.hello(id, Purpose::Raft)).await.is_ok()
+    runtime::timeout(replica.settings.request_timeout(), replica.dialer.accepts_connection(&member, id)).await
+        == Ok(true)
 }
 
 /// Checks that another server could immediately lead and serve in place of `server`.

@@ -47,8 +47,7 @@ impl Takeovers {
         let _permit = self.0.acquire().await.ok()?;
         let id = replica.store.state_machine.lock().server(server)?.replica_id?;
         let member = replica.member(id)?;
-        let hello = replica.me.hello(id, Purpose::FinishInput);
-        let mut link = replica.addresses.dial(&*replica.host.network, &member, &hello).await.ok()?;
+        let mut link = replica.dialer.link(&member, Some(id), Purpose::FinishInput).await.ok()?;
         link.request(peer::FINISH_INPUT, &inbox, peer::FINISH_INPUT_REPLY).await.ok()
     }
 }

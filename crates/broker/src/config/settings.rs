@@ -437,7 +437,7 @@ impl Settings {
         REQUEST_TIMEOUT_MIN.max(self.election_timeout.0)
     }
 
-    /// Timeout for a peer connection and handshake, which take two round trips.
+    /// Timeout for the TCP handshake with a peer.
     pub(crate) fn connect_timeout(&self) -> Duration {
         CONNECT_TIMEOUT_MIN.max(self.election_timeout.0)
     }

@@ -167,7 +167,7 @@ fn retry_delay(step: &Step<'_>, failed_elections: u32, rng: &mut StdRng) -> Dura
 }
 
 /// Whether a quorum has granted this server's pre-vote, and openraft has had the time to act on that but has not.
-/// Version 0.10.0-alpha.37 discards its tally whenever an append arrives, so it never wins against a leader that sends.
+/// Version 0.10.2 discards its tally whenever an append arrives, so it never wins against a leader that sends.
 fn has_won_pre_vote(&Step { now, view, timing, .. }: &Step<'_>) -> bool {
     let has_granted = |id: ReplicaId| {
         let grant = view.peers.get(&id).and_then(|peer| peer.pre_vote);

@@ -14,6 +14,9 @@ use crate::raft::PeerSignals;
 /// The time between two probes while no server is waiting for anything.
 const ROUTINE_PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The longest time between two probes while a server is waiting.
+const SUSPECT_PROBE_INTERVAL_MAX: Duration = Duration::from_secs(4);
+
 /// What is known about a peer in one step.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Peer<'a> {
@@ -60,6 +63,8 @@ pub(super) struct LinkTimers {
     probing: Stopwatch<u64>,
     /// The time since the last probe was sent, unless the link has been down since.
     since_probe: Option<Duration>,
+    /// Number of probes since the link became suspect.
+    suspect_probes: u32,
 }
 
 impl LinkTimers {
@@ -95,10 +100,24 @@ impl LinkTimers {
 
     /// Returns whether to probe a link that is up. Probes are large, so they are rare unless the link `is_suspect`.
     pub fn is_probe_due(&mut self, peer: &PeerSignals, is_suspect: bool, timing: &Timing) -> bool {
-        let is_urgent = is_suspect || self.pending_probe.is_some();
-        let interval = if is_urgent { timing.hold() } else { ROUTINE_PROBE_INTERVAL };
+        if !is_suspect {
+            self.suspect_probes = 0;
+        }
+        let interval = if self.pending_probe.is_some() {
+            timing.hold()
+        } else if is_suspect {
+            // If probes are answered, something else is slow, and their handshakes would add to its load.
+            let doublings = self.suspect_probes.saturating_sub(1);
+            timing
+                .hold()
+                .saturating_mul(2u32.saturating_pow(doublings))
+                .min(SUSPECT_PROBE_INTERVAL_MAX.max(timing.hold()))
+        } else {
+            ROUTINE_PROBE_INTERVAL
+        };
         let is_due = self.since_probe.is_none_or(|time| time >= interval);
         if is_due {
+            self.suspect_probes = self.suspect_probes.saturating_add(is_suspect.into());
             self.pending_probe = Some(peer.probes_answered);
             self.since_probe = Some(Duration::ZERO);
             self.probing.run(self.pending_probe, Duration::ZERO);

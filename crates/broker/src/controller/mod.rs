@@ -261,7 +261,7 @@ impl Controller {
             impairments,
             suspicion,
             is_waiting: waited >= step.timing.doubt()
-                || view.leader.asked_at.is_some_and(|at| step.now < at + step.timing.hold()),
+                || view.leader.request_dial_failed_at.is_some_and(|at| step.now < at + step.timing.hold()),
             reaches: step
                 .peers
                 .iter()

@@ -21,8 +21,8 @@ use tokio::sync::Notify;
 
 use crate::cluster::admin::is_address;
 use crate::controller::{STATUS_INTERVAL, Verdict};
-use crate::raft::Member;
 use crate::raft::link::{LinkError, PeerLink, decode_payload};
+use crate::raft::{DialError, Member, Membership, PooledLink, Standby};
 use crate::replica::Replica;
 use crate::task::{AbortOnDrop, ExitSignal};
 
@@ -36,6 +36,14 @@ pub(super) struct Exchange {
     replica: Arc<Replica>,
     exit: Arc<ExitSignal>,
     partners: BTreeMap<Name, (Arc<Partner>, [AbortOnDrop<()>; 2])>,
+    /// The links that the dialer keeps open.
+    standby: Vec<Standby>,
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        self.replica.dialer.keep_open(&[], |_, _| false);
+    }
 }
 
 /// One other server.
@@ -48,7 +56,7 @@ struct Partner {
 
 impl Exchange {
     pub fn new(replica: Arc<Replica>, exit: Arc<ExitSignal>) -> Self {
-        Self { replica, exit, partners: BTreeMap::new() }
+        Self { replica, exit, partners: BTreeMap::new(), standby: Vec::new() }
     }
 
     /// Follows the membership, sends a changed condition at once, and starts the `probes`.
@@ -71,16 +79,18 @@ impl Exchange {
         let servers: Vec<_> = servers.filter(|server| server.name != replica.me.name).collect();
         self.partners.retain(|name, _| servers.iter().any(|server| server.name == *name));
         servers.into_iter().for_each(|server| self.add_partner(server));
+        let standby = standby_of(membership, replica.me.replica_id, verdict);
+        if standby != self.standby || !before.peers.keys().eq(verdict.peers.keys()) {
+            let is_peer =
+                |name: &Name, id: Option<_>| id.map_or(self.partners.contains_key(name), |id| peers.contains_key(&id));
+            replica.dialer.keep_open(&standby, is_peer);
+            self.standby = standby;
+        }
 
         let name_of = |id: &ReplicaId| Some(&peers.get(id)?.server.as_ref()?.name);
         let probed: BTreeSet<_> = probes.iter().filter_map(name_of).collect();
-        // A server that has just started is dialed as soon as it is heard.
-        let has_changed =
-            |id: &&ReplicaId| before.peers.get(id).map(|it| &it.impairments) != Some(&verdict.peers[id].impairments);
-        let returned: BTreeSet<_> =
-            verdict.peers.keys().filter(|id| !verdict.reaches(**id)).filter(has_changed).filter_map(name_of).collect();
         for (name, (partner, _)) in &self.partners {
-            if before.status.condition != verdict.status.condition || returned.contains(name) {
+            if before.status.condition != verdict.status.condition {
                 partner.has_news.notify_one();
             }
             if probed.contains(name) {
@@ -104,32 +114,52 @@ impl Exchange {
     }
 }
 
+/// The members to which this server would need links if any voter became the leader. Those that do not answer are left out, so
+/// that only the status exchange dials them.
+fn standby_of(membership: &Membership, me: ReplicaId, verdict: &Verdict) -> Vec<Standby> {
+    let votes = |id: ReplicaId| membership.get_joint_config().iter().any(|voters| voters.contains(&id));
+    let reached = membership.nodes().filter(|(id, _)| **id != me && verdict.reaches(**id));
+    reached
+        .map(|(id, member)| Standby { id: *id, member: member.clone(), may_lead: votes(me), may_follow: votes(*id) })
+        .collect()
+}
+
 impl Partner {
     async fn run(self: Arc<Self>) {
         loop {
             let address = self.replica.addresses.address_of(&self.member);
             let started = runtime::now();
+            let link = match self.dial().await {
+                Ok(link) => link,
+                Err(error) => {
+                    self.record_failure(&address, &error);
+                    continue;
+                }
+            };
             let mut answered_by = None;
-            let Err(error) = self.converse(&mut answered_by).await;
+            let Err(error) = self.converse(link, &mut answered_by).await;
+            // Whatever has broken this connection may have broken the idle ones too.
+            self.replica.dialer.on_link_failed(&self.member.name);
             // A connection that has worked is opened again at once, which reveals whether the process has exited.
             if answered_by.is_none() {
-                self.replica.addresses.try_next(&self.member, &address);
-                self.record_failure(error);
+                self.record_failure(&address, &error);
             }
             let pause = (started + STATUS_INTERVAL).saturating_duration_since(runtime::now());
             let _ = runtime::timeout(pause, self.has_news.notified()).await;
         }
     }
 
-    async fn dial(&self) -> Result<PeerLink, LinkError> {
-        let Replica { addresses, host, me, .. } = &*self.replica;
-        addresses.dial(&*host.network, &self.member, &Hello { to: None, ..me.hello(0, Purpose::Status) }).await
+    async fn dial(&self) -> Result<PooledLink, DialError> {
+        self.replica.dialer.link(&self.member, None, Purpose::Status).await
     }
 
     /// Exchanges statuses on one connection until it fails.
-    async fn converse(&self, answered_by: &mut Option<ReplicaId>) -> Result<Infallible, LinkError> {
+    async fn converse(
+        &self,
+        mut link: PooledLink,
+        answered_by: &mut Option<ReplicaId>,
+    ) -> Result<Infallible, LinkError> {
         let replica = &*self.replica;
-        let mut link = self.dial().await?;
         loop {
             let own = own_frame(replica, *answered_by);
             let sent_at = runtime::now();
@@ -163,8 +193,10 @@ impl Partner {
         }
     }
 
-    fn record_failure(&self, error: LinkError) {
-        self.record_problem(&error, None);
+    /// Records that no status came from `address`.
+    fn record_failure(&self, address: &str, error: &LinkError) {
+        self.replica.addresses.try_next(&self.member, address);
+        self.record_problem(error, None);
         if let LinkError::Rejected {
             reason: reason @ (PeerRejection::Retired { .. } | PeerRejection::Removed { .. }),
             ..
@@ -173,7 +205,7 @@ impl Partner {
             if !self.replica.has_vote() {
                 runtime::probe(Probe::NonVoterLearnedOfRemoval);
             }
-            self.replica.signals.retired.lock().get_or_insert(reason);
+            self.replica.signals.retired.lock().get_or_insert_with(|| reason.clone());
         }
     }
 
@@ -193,7 +225,7 @@ impl Partner {
         loop {
             self.is_probe_due.notified().await;
             // The controller notices a missing answer by itself, and asks again.
-            if let Ok(id) = self.probe().await {
+            if let Some(id) = self.probe().await {
                 self.replica.signals.update_peer(id, |peer| peer.probes_answered += 1);
             }
         }
@@ -201,13 +233,13 @@ impl Partner {
 
     /// Sends a full-size frame, and returns the replica that answers with one. A lost frame stalls its connection, so
     /// each probe opens its own.
-    async fn probe(&self) -> Result<ReplicaId, LinkError> {
-        let mut link = self.dial().await?;
+    async fn probe(&self) -> Option<ReplicaId> {
+        let mut link = self.dial().await.ok()?;
         let echo = async {
             send_probe(&self.replica, &mut link).await?;
             link.read_response(peer::PROBE).await
         };
-        Ok(runtime::timeout(self.replica.settings.request_timeout(), echo).await.map_err(io::Error::from)??)
+        runtime::timeout(self.replica.settings.request_timeout(), echo).await.ok()?.ok()
     }
 }
 
@@ -276,7 +308,8 @@ fn receive(replica: &Replica, frame: StatusFrame) {
         .range(replica_id..)
         .any(|(id, peer)| *id != replica_id && peer.server.as_ref().is_some_and(|it| it.name == server.name));
     let peer = peers.entry(replica_id).or_default();
-    peer.heard_at = Some(runtime::now());
+    let now = runtime::now();
+    let was_silent = peer.heard_at.replace(now).is_none_or(|at| now > at + replica.settings.request_timeout());
     if peer.version.0 == boot && peer.version.1 > sequence {
         return;
     }
@@ -286,8 +319,12 @@ fn receive(replica: &Replica, frame: StatusFrame) {
     if !has_successor && replica.addresses.set_reported(&server) {
         runtime::probe(Probe::MovedPeerReportedItself);
     }
-    if referral.is_some_and(|it| is_address(&it.address) && replica.addresses.set_reported(&it)) {
+    if was_silent || peer.version.0 != boot {
+        replica.dialer.on_peer_returned(&server.name);
+    }
+    if let Some(moved) = referral.filter(|it| is_address(&it.address) && replica.addresses.set_reported(it)) {
         runtime::probe(Probe::MovedPeerReferred);
+        replica.dialer.on_peer_returned(&moved.name);
     }
     peer.server = Some(server);
     peer.status = Some(Arc::new(status));

@@ -40,7 +40,7 @@ use crate::object_store::run_object_store;
 use crate::pool::FairPool;
 use crate::raft;
 use crate::raft::{
-    AddressBook, LocalClock, LocalServer, LogStore, NetworkFactory, Raft, StateMachineHandle, StateStore,
+    AddressBook, Dialer, LocalClock, LocalServer, LogStore, NetworkFactory, Raft, StateMachineHandle, StateStore,
 };
 use crate::recovery::RecoveredState;
 use crate::registry::SessionRegistry;
@@ -133,18 +133,21 @@ impl Node {
         let me =
             LocalServer { cluster: identity.cluster, name: identity.name.clone(), replica_id: identity.replica_id };
         let storage_failure = state.failure.clone();
+        let addresses = Arc::new(AddressBook::new(settings.servers()));
         let network = NetworkFactory {
-            local: me.clone(),
-            host: host.clone(),
-            addresses: Arc::new(AddressBook::new(settings.servers(), settings.connect_timeout())),
-            spare_links: raft::SpareLinks::default(),
+            dialer: Arc::new(Dialer::new(
+                me.clone(),
+                host.network.clone(),
+                addresses.clone(),
+                settings.connect_timeout(),
+            )),
             signals: Arc::default(),
             raft_metrics: Arc::default(),
             overdue_purge_index: Arc::default(),
             failure: storage_failure.clone(),
             chunk_bytes: settings.snapshot_chunk_bytes,
         };
-        let NetworkFactory { addresses, signals, raft_metrics, overdue_purge_index, .. } = network.clone();
+        let NetworkFactory { dialer, signals, raft_metrics, overdue_purge_index, .. } = network.clone();
         let config = raft::config(settings.election_timeout)
             .map_err(|e| StartError::Other(io::Error::new(io::ErrorKind::InvalidInput, e).into()))?;
         let mut store =
@@ -184,6 +187,7 @@ impl Node {
             is_backup_stopped,
             clock: ClusterClock::new(clock),
             addresses,
+            dialer,
             signals,
             control: Control::new(),
             snapshots: Arc::default(),

@@ -17,19 +17,17 @@ use crate::cluster::join::answer_as_member;
 use crate::cluster::leader::answer_as_leader;
 use crate::cluster::takeover::FINISH_TIMEOUT;
 use crate::health::exchange::serve_status;
+use crate::lifecycle::node::Node;
 use crate::lifecycle::process::Process;
 use crate::lifecycle::survey::full_report;
 use crate::metrics::event_log::elapsed_since;
 use crate::monitoring::history::answer_history_request;
-use crate::raft::link::{FrameReader, FrameWriter, PeerLink, decode_payload};
+use crate::raft::link::{FrameReader, FrameWriter, HANDSHAKE_TIMEOUT, PeerLink, decode_payload};
 use crate::raft::{AdmissionChecks, LogStore, serve_raft, serve_snapshot};
 use crate::replica::Replica;
-use crate::replication::proposer::serve_forward;
+use crate::replication::proposer::{PEER_IDLE_TIMEOUT, serve_forward};
 use crate::replication::read_index::serve_read_index;
 use crate::replication::relay::serve_relay;
-
-/// Time allowed for each step of a handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum frame size before a peer is identified. The largest such frame is a server list.
 const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
@@ -47,7 +45,7 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
         Ok(hello) => hello,
         Err(rejection) => return link.writer.put(peer::HELLO_REPLY, &HelloReply::Rejected(rejection)).await,
     };
-    link.writer.reader = proto::Release::of_peer_protocol(hello.versions);
+    link.negotiate(hello.versions, hello.purpose);
     if hello.purpose == Purpose::Bootstrap {
         link.writer.put(peer::HELLO_REPLY, &HelloReply::Welcome { versions: proto::PEER_VERSIONS }).await?;
         let Ok(request) = runtime::timeout(HANDSHAKE_TIMEOUT, link.reader.next()).await else { return Ok(()) };
@@ -80,6 +78,38 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
     link.reader.set_max(limits::PEER_FRAME_BYTES_MAX);
     link.writer.put(peer::HELLO_REPLY, &HelloReply::Welcome { versions: proto::PEER_VERSIONS }).await?;
     match hello.purpose {
+        Purpose::Status => serve_status(&node.replica, &hello, link).await,
+        Purpose::Snapshot => receive_snapshot(&node.replica, &hello.name, link).await,
+        Purpose::Relay => {
+            serve_relay(&node.replica, &node.registry, &node.read_index, &node.relay_links, &hello, link).await
+        }
+        _ => {
+            drop(node);
+            serve_streams(process, &hello, link).await
+        }
+    }
+}
+
+/// Serves one [stream](peer::END_STREAM) after another. A peer of release 0.3 has only one.
+async fn serve_streams(process: &Process, hello: &Hello, mut link: PeerLink) -> io::Result<()> {
+    loop {
+        link.reader.release();
+        if !runtime::timeout(PEER_IDLE_TIMEOUT, link.reader.wait_for_input()).await?? {
+            return Ok(());
+        }
+        // A connection can outlive its node, or the peer's membership. The next handshake tells the peer why.
+        let Some(node) = process.node().filter(|node| node.replica.check_hello(hello).is_none()) else { return Ok(()) };
+        let served = serve_stream(&node, hello, &mut link).await;
+        drop(node);
+        if !link.is_reusable() || (served.is_err() && !link.reader.has_stream_ended()) {
+            return served;
+        }
+        runtime::timeout(PEER_IDLE_TIMEOUT, link.end_stream()).await??;
+    }
+}
+
+async fn serve_stream(node: &Node, hello: &Hello, link: &mut PeerLink) -> io::Result<()> {
+    match hello.purpose {
         Purpose::Raft => {
             let replica = &*node.replica;
             let checks = AdmissionChecks {
@@ -89,7 +119,7 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
                     let verdict = replica.verdict();
                     verdict.term() == term && verdict.suspicion().is_some()
                 },
-                is_member: || replica.check_hello(&hello).is_none(),
+                is_member: || replica.check_hello(hello).is_none(),
                 vote_on_slow_disk: || {
                     let verdict = replica.verdict();
                     let is_slow = !verdict.sync_time().is_zero() && !verdict.has(Impairment::DiskStalled);
@@ -99,13 +129,8 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
             let clock = replica.clock.local.clone();
             serve_raft(replica.raft.clone(), link, &replica.signals, clock, checks).await
         }
-        Purpose::Status => serve_status(&node.replica, &hello, link).await,
-        Purpose::Snapshot => receive_snapshot(&node.replica, &hello.name, link).await,
         Purpose::Forward => serve_forward(&node.replica, &node.proposer, hello.from, link).await,
         Purpose::ReadIndex => serve_read_index(&node.replica, hello.from, link).await,
-        Purpose::Relay => {
-            serve_relay(&node.replica, &node.registry, &node.read_index, &node.relay_links, &hello, link).await
-        }
         Purpose::LeaderRequest => {
             let Ok(request) = runtime::timeout(HANDSHAKE_TIMEOUT, link.reader.next()).await else { return Ok(()) };
             let Some(Frame { kind, payload }) = request? else { return Ok(()) };
@@ -116,7 +141,7 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
                     link.writer.put(peer::LEADER_REPLY, &response).await
                 }
                 peer::POLLERS => {
-                    node.registry.pollers.receive(hello.name, decode_payload(&payload)?);
+                    node.registry.pollers.receive(hello.name.clone(), decode_payload(&payload)?);
                     runtime::timeout(HANDSHAKE_TIMEOUT, link.writer.put(peer::POLLERS, &())).await?
                 }
                 peer::HISTORY => {
@@ -132,7 +157,7 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
             let _ = node.replica.within(FINISH_TIMEOUT, node.registry.finish_input(decode_payload(&payload)?)).await;
             link.writer.put(peer::FINISH_INPUT_REPLY, &()).await
         }
-        Purpose::Bootstrap => Ok(()),
+        Purpose::Bootstrap | Purpose::Status | Purpose::Snapshot | Purpose::Relay => Ok(()),
     }
 }
 

@@ -17,7 +17,6 @@ use restante_runtime as runtime;
 
 use crate::metrics::history::KEPT_INTERVALS;
 use crate::raft::Member;
-use crate::raft::link::PeerLink;
 use crate::replica::Replica;
 
 /// The servers exchange an interval this long after its end, by when they have normally applied its entries.
@@ -120,13 +119,11 @@ async fn exchange_with(
     window: Range<u64>,
     mut latencies_from: u64,
 ) -> io::Result<()> {
-    let hello = replica.me.hello(id, Purpose::LeaderRequest);
-    let address = replica.addresses.address_of(member);
     for _ in 0..=KEPT_INTERVALS / REPLY_INTERVALS_MAX as u64 {
         let request = request_for(replica, window.clone(), latencies_from);
         let request = request.ok_or_else(|| io::Error::other("this server has applied no entry yet"))?;
         let call = async {
-            let link = PeerLink::open(&*replica.host.network, &member.name, &address, &hello).await;
+            let link = replica.dialer.link(member, Some(id), Purpose::LeaderRequest).await;
             let mut link = link.map_err(io::Error::other)?;
             link.request::<_, HistoryReply>(peer::HISTORY, &request, peer::HISTORY_REPLY).await
         };

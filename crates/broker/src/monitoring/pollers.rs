@@ -10,7 +10,6 @@ use restante_proto::wire::peer::{self, PollerReport, Purpose};
 use restante_runtime as runtime;
 
 use crate::raft::Member;
-use crate::raft::link::PeerLink;
 use crate::registry::SessionRegistry;
 use crate::registry::pollers::REPORT_LIFETIME;
 use crate::replica::Replica;
@@ -48,11 +47,9 @@ pub(crate) async fn report_pollers(replica: Arc<Replica>, registry: Arc<SessionR
 }
 
 async fn send_report(replica: &Replica, id: ReplicaId, member: &Member, report: &[PollerReport]) {
-    let hello = replica.me.hello(id, Purpose::LeaderRequest);
-    let address = replica.addresses.address_of(member);
     let call = async {
-        let link = PeerLink::open(&*replica.host.network, &member.name, &address, &hello).await;
-        link.map_err(io::Error::other)?.request::<_, ()>(peer::POLLERS, &report, peer::POLLERS).await
+        let mut link = replica.dialer.link(member, Some(id), Purpose::LeaderRequest).await.map_err(io::Error::other)?;
+        link.request::<_, ()>(peer::POLLERS, &report, peer::POLLERS).await
     };
     if let Err(error) = runtime::timeout(REPORT_TIMEOUT, call).await.unwrap_or_else(|late| Err(late.into())) {
         tracing::debug!(server = %member.name, %error, "cannot report the pollers");

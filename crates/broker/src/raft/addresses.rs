@@ -5,26 +5,15 @@
 //! with the wrong cluster or replica id.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_proto::wire::peer::Hello;
 use restante_proto::{Name, ServerAddress};
-use restante_runtime as runtime;
-use restante_runtime::{Instant, Network};
 
-use super::link::{LinkError, PeerLink};
 use super::types::Member;
-
-/// Minimum time between log lines about one misconfigured peer, which is dialed many times per second.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The candidate addresses of every peer.
 #[derive(Debug)]
 pub struct AddressBook {
-    /// The timeout for connecting to a peer, including the handshake.
-    connect_timeout: Duration,
     known: Mutex<BTreeMap<Name, Candidates>>,
 }
 
@@ -35,8 +24,6 @@ struct Candidates {
     configured: Option<String>,
     /// Index of the candidate in use, modulo their number.
     attempt: usize,
-    /// When a misconfiguration was last logged.
-    warned_at: Option<Instant>,
 }
 
 impl Candidates {
@@ -55,11 +42,11 @@ impl Candidates {
 
 impl AddressBook {
     /// Creates an address book from the local configuration.
-    pub fn new(configured: Vec<ServerAddress>, connect_timeout: Duration) -> Self {
+    pub fn new(configured: Vec<ServerAddress>) -> Self {
         let known = |server: ServerAddress| {
             (server.name, Candidates { configured: Some(server.address), ..Candidates::default() })
         };
-        Self { connect_timeout, known: Mutex::new(configured.into_iter().map(known).collect()) }
+        Self { known: Mutex::new(configured.into_iter().map(known).collect()) }
     }
 
     /// Records the address that the replicated state lists for a server.
@@ -107,40 +94,6 @@ impl AddressBook {
             self.known.lock().entry(member.name.clone()).or_default().attempt += 1;
         }
     }
-
-    /// Connects to `member`.
-    ///
-    /// # Errors
-    /// Fails if the connection or the handshake fails or times out.
-    pub async fn dial(&self, network: &dyn Network, member: &Member, hello: &Hello) -> Result<PeerLink, LinkError> {
-        let address = self.address_of(member);
-        let timeout = self.connect_timeout;
-        let opened = PeerLink::open_within(timeout, network, &member.name, &address, hello).await;
-        let opened = opened.unwrap_or_else(|| {
-            let text = format!(
-                "timed out connecting to {} at {address} after {timeout:?}; if it is running and reachable, \
-                 raise --election-timeout to five round trips",
-                member.name
-            );
-            Err(io::Error::new(io::ErrorKind::TimedOut, text).into())
-        });
-        if let Err(error) = &opened
-            && error.is_misconfiguration()
-        {
-            self.warn(member, &address, error);
-        }
-        opened
-    }
-
-    fn warn(&self, member: &Member, address: &str, error: &LinkError) {
-        let mut known = self.known.lock();
-        let now = runtime::now();
-        let warned_at = &mut known.entry(member.name.clone()).or_default().warned_at;
-        if warned_at.is_none_or(|at| now >= at + WARNING_INTERVAL) {
-            *warned_at = Some(now);
-            tracing::warn!(server = %member.name, address, %error, "cannot connect to another server");
-        }
-    }
 }
 
 #[cfg(test)]
@@ -151,7 +104,7 @@ mod tests {
     fn reported_address_comes_first_and_the_others_follow_in_turn() {
         let server = |address: &str| ServerAddress { name: Name::new("a").unwrap(), address: address.to_owned() };
         let member = Member { name: Name::new("a").unwrap(), address: "member:1".to_owned(), settings: None };
-        let addresses = AddressBook::new(vec![server("configured:1")], Duration::ZERO);
+        let addresses = AddressBook::new(vec![server("configured:1")]);
         assert_eq!(addresses.address_of(&member), "member:1");
         addresses.set_reported(&server("reported:1"));
         addresses.set_listed(&server("listed:1"));

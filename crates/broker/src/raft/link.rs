@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use restante_proto::limits;
 use restante_proto::wire::frame::{self, Frame};
 use restante_proto::wire::peer;
-use restante_proto::{self as proto, Name, Release};
+use restante_proto::{self as proto, Name, Release, VersionRange};
 use restante_runtime as runtime;
 use restante_runtime::{Connection, Network};
 
@@ -20,6 +20,11 @@ use restante_runtime::{Connection, Network};
 const BUFFER_BYTES: usize = 16 << 10;
 /// The read buffer is released after a frame larger than this, so that many idle connections use little memory.
 const RETAINED_BUFFER_BYTES_MAX: usize = 64 << 10;
+
+/// How long each step of a handshake with another server may take once TCP has connected: TLS, and the hello.
+///
+/// It is generous, because the usual cause of a slow handshake is a busy CPU, to which another handshake would only add.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads frames from a connection. [`FrameReader::next`] is cancel-safe.
 pub struct FrameReader {
@@ -30,12 +35,17 @@ pub struct FrameReader {
     /// The buffer was freed, and is allocated again when input arrives.
     is_released: bool,
     max: usize,
+    /// Whether [`peer::END_STREAM`] ends the input.
+    has_streams: bool,
+    /// Whether that frame has arrived.
+    has_stream_ended: bool,
 }
 
 impl FrameReader {
     /// Creates a reader that accepts frames of at most `max` bytes.
     pub fn new(reader: Box<dyn AsyncRead + Send + Sync + Unpin>, max: usize) -> Self {
-        Self { reader, buffer: BytesMut::with_capacity(BUFFER_BYTES), is_large: false, is_released: false, max }
+        let buffer = BytesMut::with_capacity(BUFFER_BYTES);
+        Self { reader, buffer, is_large: false, is_released: false, max, has_streams: false, has_stream_ended: false }
     }
 
     /// Returns the next frame if it is fully buffered.
@@ -49,7 +59,7 @@ impl FrameReader {
         Ok(frame)
     }
 
-    /// Reads the next frame. Returns `None` if the peer closed the connection between frames.
+    /// Reads the next frame. Returns `None` if the peer closed the connection between frames, or ended its stream.
     ///
     /// # Errors
     /// [`io::ErrorKind::UnexpectedEof`] if the connection ends inside a frame, or any other I/O error.
@@ -63,8 +73,12 @@ impl FrameReader {
     /// As for [`Self::next`].
     pub async fn next_reporting(&mut self, on_partial: impl Fn(usize)) -> io::Result<Option<Frame>> {
         loop {
+            if self.has_stream_ended {
+                return Ok(None);
+            }
             if let Some(frame) = self.buffered()? {
-                return Ok(Some(frame));
+                self.has_stream_ended = self.has_streams && frame.kind == peer::END_STREAM;
+                return Ok((!self.has_stream_ended).then_some(frame));
             }
             if !self.buffer.is_empty() {
                 on_partial(self.buffer.len());
@@ -73,6 +87,19 @@ impl FrameReader {
                 return Ok(None);
             }
         }
+    }
+
+    /// Waits until there is input, without consuming it. Returns `false` if the peer closed the connection. Cancel-safe.
+    ///
+    /// # Errors
+    /// As for [`Self::next`].
+    pub async fn wait_for_input(&mut self) -> io::Result<bool> {
+        Ok(!self.buffer.is_empty() || self.read_more(usize::MAX).await?)
+    }
+
+    /// Whether the peer has ended its stream, so that the connection is intact although the input has ended.
+    pub fn has_stream_ended(&self) -> bool {
+        self.has_stream_ended
     }
 
     /// Reads up to `max_bytes` into the buffer. Returns `false` if the peer closed the connection between frames.
@@ -176,12 +203,18 @@ pub struct FrameWriter {
     pub stream: Box<dyn AsyncWrite + Send + Sync + Unpin>,
     /// The newest release that the other end knows, by the handshake. Before that it is the oldest.
     pub reader: Release,
+    is_inside_frame: bool,
 }
 
 impl FrameWriter {
     /// Creates a writer for a connection that has had no handshake yet.
     pub fn new(stream: Box<dyn AsyncWrite + Send + Sync + Unpin>) -> Self {
-        Self { stream, reader: Release::default() }
+        Self { stream, reader: Release::default(), is_inside_frame: false }
+    }
+
+    /// Whether a write has failed or was cancelled, so that no further frame can follow.
+    pub fn is_inside_frame(&self) -> bool {
+        self.is_inside_frame
     }
 
     /// Writes and flushes all of `buffer`, then clears it.
@@ -189,7 +222,9 @@ impl FrameWriter {
     /// # Errors
     /// Returns the connection's I/O error.
     pub async fn send(&mut self, buffer: &mut BytesMut) -> io::Result<()> {
+        self.is_inside_frame = true;
         self.stream.write_all(buffer).await?;
+        self.is_inside_frame = false;
         buffer.clear();
         self.stream.flush().await
     }
@@ -199,7 +234,9 @@ impl FrameWriter {
     /// # Errors
     /// Returns the connection's I/O error.
     pub async fn drain(&mut self, buffer: &mut BytesMut) -> io::Result<()> {
+        self.is_inside_frame = true;
         self.stream.write_all_buf(buffer).await?;
+        self.is_inside_frame = false;
         self.stream.flush().await
     }
 
@@ -214,7 +251,9 @@ impl FrameWriter {
     /// # Errors
     /// [`io::ErrorKind::TimedOut`] if the peer accepts no bytes for `timeout`, or any other I/O error.
     pub async fn send_with_timeout(&mut self, buffer: &mut BytesMut, timeout: Duration) -> io::Result<()> {
+        self.is_inside_frame = true;
         self.write_with_timeout(&mut &buffer[..], timeout).await?;
+        self.is_inside_frame = false;
         buffer.clear();
         self.flush_with_timeout(timeout).await
     }
@@ -234,10 +273,12 @@ impl FrameWriter {
             bodies.iter().for_each(|body| buffer.extend_from_slice(body));
             return self.send_with_timeout(buffer, timeout).await;
         }
+        self.is_inside_frame = true;
         for body in bodies {
             // The head is written together with the first body; after that `buffer` is empty.
             self.write_with_timeout(&mut buffer.split().chain(body.clone()), timeout).await?;
         }
+        self.is_inside_frame = false;
         self.flush_with_timeout(timeout).await
     }
 
@@ -277,6 +318,15 @@ impl FrameWriter {
 
 fn write_timed_out() -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, "write timed out: the peer is not reading")
+}
+
+/// The error for a step of a handshake that has exceeded [`HANDSHAKE_TIMEOUT`].
+pub fn handshake_timed_out(address: &str) -> io::Error {
+    let text = format!(
+        "{address} accepted a connection, but did not answer the handshake within {HANDSHAKE_TIMEOUT:?}; \
+         check whether its process is stopped or overloaded"
+    );
+    io::Error::new(io::ErrorKind::TimedOut, text)
 }
 
 /// A connection to another server, after the handshake.
@@ -331,7 +381,7 @@ impl LinkError {
 }
 
 impl PeerLink {
-    /// Connects to `server` at `address` and performs the handshake. The caller must apply a timeout.
+    /// Connects to `server` at `address` and performs the handshake.
     ///
     /// # Errors
     /// See [`LinkError`].
@@ -341,7 +391,9 @@ impl PeerLink {
         address: &str,
         hello: &peer::Hello,
     ) -> Result<Self, LinkError> {
-        Self::handshake(network.connect(address).await?, server, hello).await
+        let connection = network.connect(address).await?;
+        let handshake = runtime::timeout(HANDSHAKE_TIMEOUT, Self::handshake(connection, server, hello)).await;
+        handshake.map_err(|_| handshake_timed_out(address))?
     }
 
     /// Like [`Self::open`], but returns `None` after `timeout`. If connecting shows that the link is slow, the handshake
@@ -379,7 +431,7 @@ impl PeerLink {
             Some(Frame { kind: peer::HELLO_REPLY, payload }) => match decode_payload(&payload)? {
                 peer::HelloReply::Welcome { versions } => match versions.negotiate(hello.versions) {
                     Some(_) => {
-                        link.writer.reader = Release::of_peer_protocol(versions);
+                        link.negotiate(versions, hello.purpose);
                         Ok(link)
                     }
                     None => {
@@ -398,6 +450,31 @@ impl PeerLink {
                 other.kind
             ))),
             None => Err(LinkError::Io(io::ErrorKind::UnexpectedEof.into())),
+        }
+    }
+
+    /// Adopts what the handshake has shown: the `versions` of the other server, and the `purpose` of the connection.
+    pub fn negotiate(&mut self, versions: VersionRange, purpose: peer::Purpose) {
+        self.writer.reader = Release::of_peer_protocol(versions);
+        self.reader.has_streams = purpose.has_streams() && self.writer.reader >= Release::V0_4;
+    }
+
+    /// Whether [`Self::end_stream`] can make the connection ready for another use.
+    pub fn is_reusable(&self) -> bool {
+        self.reader.has_streams && !self.writer.is_inside_frame
+    }
+
+    /// Ends the current stream, and discards frames until the peer has ended it too. The link must be
+    /// [reusable](Self::is_reusable), and the caller must apply a timeout.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::UnexpectedEof`] if the peer closes the connection instead, or any other I/O error.
+    pub async fn end_stream(&mut self) -> io::Result<()> {
+        self.writer.put(peer::END_STREAM, &()).await?;
+        while self.reader.next().await?.is_some() {}
+        match std::mem::take(&mut self.reader.has_stream_ended) {
+            true => Ok(()),
+            false => Err(io::ErrorKind::UnexpectedEof.into()),
         }
     }
 

@@ -6,6 +6,7 @@ mod addresses;
 mod async_runtime;
 mod checkpoint;
 mod clock;
+mod dialer;
 mod divergence;
 mod failure;
 #[cfg(test)]
@@ -30,11 +31,12 @@ use std::time::Duration;
 pub use addresses::AddressBook;
 pub use async_runtime::RaftWatchReceiver;
 pub use clock::{ClockReading, LocalClock};
+pub use dialer::{DialError, Dialer, PooledLink, Standby};
 pub use divergence::{Comparison, Finding, Location};
 pub use failure::{FailureCause, StorageFailure};
 pub use identity::LocalServer;
 pub use log_store::LogStore;
-pub use network::{NetworkFactory, SpareLinks};
+pub use network::NetworkFactory;
 pub use serve::{AdmissionChecks, SnapshotGate, end_lease, serve_raft, serve_snapshot};
 pub use signals::{LeaderSignals, PeerSignals, Signals};
 pub use state_machine::{ApplyListener, CheckpointMeta, SnapshotData, StateMachineHandle, StateStore, load};
@@ -70,7 +72,6 @@ pub fn config(election_timeout: (Duration, Duration)) -> Result<Arc<openraft::Co
         // count it as having them and retry later entries in a tight loop. Once caught up, that server learns from the
         // address announcer that its peers know a later boot of it.
         allow_log_reversion: Some(true),
-        backoff: Some("20ms 40ms 80ms ...500ms".to_owned()),
         ..openraft::Config::default()
     };
     config.validate().map(Arc::new).map_err(|e| e.to_string())

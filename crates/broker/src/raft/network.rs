@@ -1,14 +1,14 @@
 //! Sends openraft's RPCs to other servers.
 //!
-//! Appends are pipelined, and replies are matched in order. A connection whose reply is overdue by [`APPEND_TIMEOUT`]
-//! is dropped, because after a partition it may never respond again.
+//! Appends are pipelined, and replies are matched in order. A link whose reply is overdue by [`APPEND_TIMEOUT`] is
+//! given up, because after a partition it may never respond again.
 
 mod deferral;
 mod snapshot;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -22,14 +22,12 @@ use openraft::network::{
 use openraft::raft::{AppendEntriesRequest, AppendResult, VoteRequest, VoteResponse};
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use openraft_rt::watch::WatchReceiver as _;
-use parking_lot::Mutex;
 
 use self::deferral::{Deferral, Demand};
-use super::addresses::AddressBook;
+use super::dialer::{self, Dialer, PooledLink};
 use super::failure::StorageFailure;
 use super::format::Encoded;
-use super::identity::LocalServer;
-use super::link::{LinkError, PeerLink, transfer_time};
+use super::link::transfer_time;
 use super::messages;
 use super::signals::Signals;
 use super::timeout::timeout_with_allowance;
@@ -38,47 +36,17 @@ use restante_proto::ReplicaId;
 use restante_proto::wire::frame::Frame;
 use restante_proto::wire::peer::{self, Purpose};
 use restante_runtime as runtime;
-use restante_runtime::{BoxFuture, Host, Instant, Probe};
+use restante_runtime::{BoxFuture, Instant, Probe};
 
 /// How long an append may go unread or unanswered, excluding the time of its transfer and of a slow disk. openraft's own
 /// deadline, that of a heartbeat, would reset connections under load.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long an idle peer connection is kept for reuse. An older one may be half-open.
-const SPARE_LINK_LIFETIME: Duration = Duration::from_millis(500);
-
-/// The connection of the last request to each peer. openraft makes a new [`PeerNetwork`] for a pre-vote, for the vote and
-/// for replication, and connecting each time would triple the round trips of an election.
-#[derive(Clone, Default)]
-pub struct SpareLinks(Arc<Mutex<BTreeMap<ReplicaId, (PeerLink, Instant)>>>);
-
-impl SpareLinks {
-    fn put(&self, peer: ReplicaId, link: PeerLink) {
-        let spares = self.clone();
-        let expiry = runtime::now() + SPARE_LINK_LIFETIME;
-        self.0.lock().insert(peer, (link, expiry));
-        runtime::spawn(async move {
-            runtime::sleep_until(expiry).await;
-            spares.0.lock().retain(|_, (_, until)| *until > expiry);
-        });
-    }
-
-    fn take(&self, peer: ReplicaId) -> Option<PeerLink> {
-        self.0.lock().remove(&peer).map(|(link, _)| link)
-    }
-}
-
 /// Creates a [`PeerNetwork`] for each peer.
 #[derive(Clone)]
 pub struct NetworkFactory {
-    /// This server's identity.
-    pub local: LocalServer,
-    /// This server's network access.
-    pub host: Host,
-    /// The peers' addresses.
-    pub addresses: Arc<AddressBook>,
-    /// Connections that the next request can use.
-    pub spare_links: SpareLinks,
+    /// Provides the links to the peers.
+    pub dialer: Arc<Dialer>,
     /// Records pre-votes and clock readings.
     pub signals: Arc<Signals>,
     /// Raft's metrics, which are set as soon as it exists.
@@ -100,9 +68,8 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             target,
             member: node.clone(),
             link: None,
-            abandoned: None,
             last_dropped_for: 0,
-            connecting: Mutex::new(None),
+            has_dial_failed: Arc::default(),
             is_for_heartbeats: false,
         }
     }
@@ -112,59 +79,28 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     }
 }
 
-/// A connection to one peer. openraft uses separate ones for replication, heartbeats and snapshots.
+/// Sends requests to one peer. openraft makes a new one for each vote, and separate ones for the entries, heartbeats and
+/// snapshots of each term.
 pub struct PeerNetwork {
     shared: NetworkFactory,
     target: ReplicaId,
     member: Member,
-    link: Option<PeerLink>,
-    /// Responses still due on `link` for cancelled requests.
-    abandoned: Option<AbandonedRequests>,
-    /// The [`NetworkFactory::overdue_purge_index`] for which the connection was last dropped. The error lets openraft
+    /// The link of the previous appends, if all of them were acked.
+    link: Option<PooledLink>,
+    /// The [`NetworkFactory::overdue_purge_index`] for which the stream was last ended. The error lets openraft
     /// purge the log and send a snapshot.
     last_dropped_for: u64,
-    /// A connection attempt in progress. It outlives a cancelled heartbeat, whose timeout may be too short to connect
-    /// to a distant peer. The mutex is never contended; it only provides the [`Sync`] that openraft requires.
-    connecting: Mutex<Option<BoxFuture<'static, Result<PeerLink, LinkError>>>>,
+    /// Whether the last request failed because the peer could not be reached.
+    has_dial_failed: Arc<AtomicBool>,
     is_for_heartbeats: bool,
 }
 
-/// Responses to cancelled requests, which must be skipped before the next real response.
-#[derive(Debug, Clone, Copy)]
-struct AbandonedRequests {
-    responses: usize,
-    /// When the oldest of these requests was sent.
-    since: Instant,
-}
-
 impl PeerNetwork {
-    /// Takes the open connection or opens a new one. The caller puts it back only if it is still in a clean state.
-    async fn take_link(&mut self, purpose: Purpose) -> Result<PeerLink, LinkError> {
-        match (self.link.take(), self.abandoned) {
-            (Some(link), None) => return Ok(link),
-            (Some(link), Some(abandoned)) if may_still_respond(&link, abandoned.since) => return Ok(link),
-            _ => self.abandoned = None,
-        }
-        if purpose == Purpose::Raft
-            && let Some(link) = self.shared.spare_links.take(self.target)
-        {
-            *self.connecting.get_mut() = None;
-            return Ok(link);
-        }
-        let NetworkFactory { local, host, addresses, .. } = &self.shared;
-        let member = &self.member;
-        let target = self.target;
-        let connecting = self.connecting.get_mut();
-        let opened = connecting.get_or_insert_with(|| {
-            let hello = local.hello(target, purpose);
-            let network = host.network.clone();
-            let member = member.clone();
-            let addresses = addresses.clone();
-            Box::pin(async move { addresses.dial(&*network, &member, &hello).await })
-        });
-        let opened = opened.await;
-        *connecting = None;
-        opened
+    /// Takes a link from the dialer.
+    async fn take_link(&self, purpose: Purpose) -> Result<PooledLink, RPCError<TypeConfig>> {
+        let link = self.shared.dialer.link(&self.member, Some(self.target), purpose).await;
+        self.has_dial_failed.store(link.is_err(), Ordering::Relaxed);
+        link.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
     }
 
     /// The extra time for a reply that waits for the peer's disk.
@@ -180,43 +116,30 @@ impl PeerNetwork {
         response_kind: u8,
         timeout: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
-        // Drop a link with abandoned requests, or their response would be mistaken for this one's.
-        if self.abandoned.take().is_some() {
-            self.link = None;
-        }
-        let started = runtime::now();
-        let mut link = self.take_link(Purpose::Raft).await.map_err(|e| unreachable_peer(&e))?;
-        let deadline = started + timeout.max(link.connect_time * 2);
+        let mut link = runtime::timeout(timeout, self.take_link(Purpose::Raft)).await.map_err(|e| network(&e))??;
+        let deadline = runtime::now() + timeout.max(link.connect_time);
         // Only a vote is synced. A status may take another `timeout` to report that the disk is slow.
         let allowance = || if kind == peer::VOTE { self.disk_allowance().max(timeout) } else { Duration::ZERO };
-        match timeout_with_allowance(deadline, allowance, link.request(kind, request, response_kind)).await {
-            Ok(Ok(response)) => {
-                self.shared.spare_links.put(self.target, link);
-                Ok(response)
-            }
-            Ok(Err(error)) => Err(network(&error)),
-            Err(error) => Err(network(&error)),
-        }
+        let response = timeout_with_allowance(deadline, allowance, link.request(kind, request, response_kind)).await;
+        let response = response.inspect_err(|_| link.mark_timed_out()).map_err(|e| network(&e))?;
+        let response = response.map_err(|e| network(&e))?;
+        link.return_answered();
+        Ok(response)
     }
-}
-
-/// Returns whether a request sent at `since` is younger than the link's connect time, so that a response is still
-/// plausible.
-fn may_still_respond(link: &PeerLink, since: Instant) -> bool {
-    runtime::now().saturating_duration_since(since) <= link.connect_time
 }
 
 fn network(error: &(impl std::error::Error + 'static)) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(error))
 }
 
-fn unreachable_peer(error: &LinkError) -> RPCError<TypeConfig> {
-    RPCError::Unreachable(Unreachable::new(error))
-}
-
 impl NetBackoff<TypeConfig> for PeerNetwork {
+    /// Delays the retries of a request that the peer keeps failing. After a failed dial the dialer does so, because its
+    /// backoff ends when the peer returns.
     fn backoff(&self) -> Option<Backoff> {
-        None
+        let has_dial_failed = self.has_dial_failed.clone();
+        let unless_dial_failed =
+            move |delay| if has_dial_failed.load(Ordering::Relaxed) { Duration::ZERO } else { delay };
+        Some(Backoff::new(dialer::delays().map(unless_dial_failed)))
     }
 }
 
@@ -277,6 +200,11 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
         }
         let timeout = option.hard_ttl().max(self.shared.signals.round_trip(self.target) * 2);
         Box::pin(async move {
+            // On a distant link, connecting and the heartbeat together would exceed the timeout.
+            if self.link.is_none() {
+                let link = runtime::timeout(timeout, self.take_link(Purpose::Raft)).await;
+                self.link = Some(link.map_err(|e| network(&e))??);
+            }
             let heartbeat = async { self.open_stream(input).await?.next().await.transpose() };
             let reply = runtime::timeout(timeout, heartbeat).await.map_err(|e| network(&e))??;
             Ok(futures::stream::iter(reply.map(Ok)).boxed())
@@ -291,8 +219,6 @@ impl PeerNetwork {
         input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     ) -> BoxFuture<'s, Result<futures::stream::BoxStream<'s, Reply>, RPCError<TypeConfig>>> {
         Box::pin(async move {
-            // openraft applies its backoff before yielding the first request. Connecting earlier would redial a down
-            // server in a tight loop.
             let mut input = input.fuse();
             let Some(first) = input.next().await else {
                 let none: futures::stream::BoxStream<'s, Reply> = Box::pin(futures::stream::empty());
@@ -302,15 +228,15 @@ impl PeerNetwork {
             if !self.is_for_heartbeats && !is_of_term(first.leader_commit, term) {
                 runtime::timeout(APPEND_TIMEOUT, self.wait_unless_voter(term)).await.map_err(|e| network(&e))??;
             }
-            let link = self.take_link(Purpose::Raft).await.map_err(|e| unreachable_peer(&e))?;
-            let abandoned = self.abandoned.take();
+            let link = match self.link.take() {
+                Some(link) => link,
+                None => self.take_link(Purpose::Raft).await?,
+            };
             let mut append = AppendStream {
                 network: self,
                 link: Some(link),
-                abandoned,
                 input,
                 in_flight: VecDeque::new(),
-                is_writing: false,
                 has_sent_entries: false,
                 deferral: Deferral::default(),
                 has_ended: false,
@@ -376,18 +302,14 @@ struct InFlight {
 /// One stream of pipelined appends.
 struct AppendStream<'s, S> {
     network: &'s mut PeerNetwork,
-    /// `None` once the connection is unusable.
-    link: Option<PeerLink>,
-    /// Replies due to earlier streams, which arrive first.
-    abandoned: Option<AbandonedRequests>,
+    /// `None` once the stream has failed.
+    link: Option<PooledLink>,
     input: futures::stream::Fuse<S>,
     in_flight: VecDeque<InFlight>,
-    /// A frame is partially written, so the link cannot be reused.
-    is_writing: bool,
     /// Whether this stream has sent entries. If so, their reply establishes whether the follower's log matches.
     has_sent_entries: bool,
     deferral: Deferral,
-    /// The peer closed its side of the connection.
+    /// The peer has ended its side of the stream.
     has_ended: bool,
     out: BytesMut,
 }
@@ -427,8 +349,7 @@ where
                 biased;
                 // Even if no reply is due, the follower may reject a commit-only update.
                 reply = next_frame(&mut self.link), if deadline.is_some() || !self.has_ended => match reply {
-                    Ok(Some(abandoned)) if self.skip_abandoned(&abandoned) => {}
-                    // An idle connection may close. The next request then fails and openraft retries it.
+                    // An idle stream may end. The next request then fails and openraft retries it.
                     Ok(None) | Err(_) if deadline.is_none() => self.has_ended = true,
                     reply => return Some(self.reply(reply)),
                 },
@@ -443,6 +364,7 @@ where
                 () = runtime::sleep_until(due.unwrap_or(now)), if due.is_some() => runtime::probe(Probe::AppendDeferred),
                 _ = overdue, if deadline.is_some() => {
                     runtime::probe(Probe::AppendTimedOut);
+                    self.link.iter_mut().for_each(PooledLink::mark_timed_out);
                     let problem = io::Error::new(io::ErrorKind::TimedOut, "append timed out");
                     return Some(Err(network(&problem)));
                 }
@@ -463,32 +385,15 @@ where
         // The reply queues after earlier appends, so allow for their transfer time too.
         let allowance = transfer_time(self.in_flight.iter().map(|pending| pending.bytes).sum::<u64>() + bytes as u64);
         let Some(link) = &mut self.link else { return Err(network(&io::Error::from(io::ErrorKind::NotConnected))) };
-        self.is_writing = true;
         let since = runtime::now();
         let timeout = APPEND_TIMEOUT + self.network.disk_allowance();
         link.writer.send_with_bodies(&mut self.out, &bodies, timeout).await.map_err(|e| network(&e))?;
-        self.is_writing = false;
         if is_awaited {
             let deadline = runtime::now() + APPEND_TIMEOUT + allowance;
             self.in_flight.push_back(InFlight { since, deadline, bytes: bytes as u64 });
         }
         self.has_sent_entries |= !request.entries.is_empty();
         Ok(())
-    }
-
-    /// Returns whether `frame` answers an abandoned request, and counts it if so.
-    fn skip_abandoned(&mut self, frame: &Frame) -> bool {
-        let Some(abandoned) = self.abandoned.as_mut().filter(|_| frame.kind == peer::APPEND_REPLY) else {
-            return false;
-        };
-        if let Ok((_, clock)) = messages::take_append_reply(&frame.payload) {
-            self.network.shared.signals.record_clock(self.network.target, clock, abandoned.since);
-        }
-        abandoned.responses -= 1;
-        if abandoned.responses == 0 {
-            self.abandoned = None;
-        }
-        true
     }
 
     fn reply(&mut self, frame: io::Result<Option<Frame>>) -> Reply {
@@ -518,28 +423,20 @@ where
     }
 }
 
-/// Keeps the connection when a heartbeat times out. Connecting plus one round trip can exceed the heartbeat's
-/// timeout, so reconnecting each time would starve all heartbeats.
+/// Keeps the link for the next appends if all have been acked. Otherwise it returns to the dialer.
 impl<S> Drop for AppendStream<'_, S> {
     fn drop(&mut self) {
-        let Some(link) = self.link.take().filter(|_| !self.is_writing) else { return };
-        let since =
-            self.abandoned.map(|abandoned| abandoned.since).or(self.in_flight.front().map(|pending| pending.since));
-        let responses = self.in_flight.len() + self.abandoned.map_or(0, |abandoned| abandoned.responses);
-        match since {
-            None => self.network.link = Some(link),
-            Some(since) if !self.has_sent_entries && may_still_respond(&link, since) => {
-                runtime::probe(Probe::CancelledHeartbeatKeptConnection);
-                self.network.link = Some(link);
-                self.network.abandoned = Some(AbandonedRequests { responses, since });
-            }
-            Some(_) => {}
+        let Some(mut link) = self.link.take() else { return };
+        if !self.in_flight.is_empty() {
+            link.mark_timed_out();
+        } else if !self.has_ended && !link.writer.is_inside_frame() {
+            self.network.link = Some(link);
         }
     }
 }
 
 /// Reads the next frame. Never completes if there is no link.
-async fn next_frame(link: &mut Option<PeerLink>) -> io::Result<Option<Frame>> {
+async fn next_frame(link: &mut Option<PooledLink>) -> io::Result<Option<Frame>> {
     match link {
         Some(link) => link.reader.next().await,
         None => std::future::pending().await,

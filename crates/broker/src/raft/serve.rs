@@ -31,7 +31,7 @@ use restante_storage::{SealedSnapshot, is_full};
 /// Maximum number of appends queued for openraft per connection.
 const PIPELINE_DEPTH: usize = 64;
 
-/// An idle connection is dropped after this long, since it may be half-open.
+/// An idle stream is ended after this long, since its connection may be half-open.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A snapshot transfer is abandoned after this long without data.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,13 +66,13 @@ impl Default for SnapshotGate {
     }
 }
 
-/// Serves appends, heartbeats, votes and leadership transfers until the connection ends.
+/// Serves appends, heartbeats, votes and leadership transfers until the stream ends.
 ///
 /// # Errors
 /// Fails on a connection error or if the local Raft has stopped.
 pub async fn serve_raft(
     raft: Raft,
-    link: PeerLink,
+    link: &mut PeerLink,
     signals: &Signals,
     clock: Arc<LocalClock>,
     checks: AdmissionChecks<
@@ -82,7 +82,7 @@ pub async fn serve_raft(
         impl Fn() -> Option<Vote> + Send,
     >,
 ) -> io::Result<()> {
-    let PeerLink { mut reader, mut writer, .. } = link;
+    let PeerLink { reader, writer, .. } = link;
     let (requests, mut waiting) = tokio::sync::mpsc::channel::<AppendEntriesRequest<TypeConfig>>(PIPELINE_DEPTH);
     let waiting = futures::stream::poll_fn(move |context| waiting.poll_recv(context));
     let mut replies = Box::pin(raft.stream_append(waiting));
@@ -167,8 +167,8 @@ pub async fn serve_raft(
                         unadmitted = Some((request, frame.payload.len(), frame.kind == peer::APPEND));
                     }
                     peer::VOTE => {
-                        let response = vote(&raft, decode_payload(&frame.payload)?);
-                        let response = unless_disconnected(response, &mut reader).await?;
+                        let response = vote(&raft, signals, decode_payload(&frame.payload)?);
+                        let response = unless_disconnected(response, reader).await?;
                         let Some(response) = response else { return Ok(()) };
                         writer.put(peer::VOTE_REPLY, &Encoded(response)).await?;
                     }
@@ -176,7 +176,7 @@ pub async fn serve_raft(
                         let request = decode_payload(&frame.payload)?;
                         let votes_ahead = writer.reader == Release::V0_2 && (checks.vote_on_slow_disk)().is_some();
                         let response = pre_vote(&raft, signals, &checks.suspects_leader, request, votes_ahead);
-                        let response = unless_disconnected(response, &mut reader).await?;
+                        let response = unless_disconnected(response, reader).await?;
                         let Some(response) = response else { return Ok(()) };
                         writer.put(peer::VOTE_REPLY, &Encoded(response)).await?;
                     }
@@ -223,7 +223,12 @@ pub async fn end_lease(raft: &Raft, vote: Vote) -> Result<(), Fatal<TypeConfig>>
 }
 
 /// Answers a request for a vote.
-async fn vote(raft: &Raft, request: VoteRequest) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
+async fn vote(
+    raft: &Raft,
+    signals: &Signals,
+    request: VoteRequest,
+) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
+    signals.forget_pre_votes(request.vote.leader_id.term);
     let own = raft.with_raft_state(|state| *state.vote_ref()).await?;
     raft.vote(request.for_voter(own)).await
 }

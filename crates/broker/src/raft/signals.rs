@@ -43,8 +43,8 @@ pub struct LeaderSignals {
     pub refuses: bool,
     /// Whether the last attempt to open the ReadIndex connection failed. Attempts continue until one succeeds.
     pub read_dial_failed: bool,
-    /// When a request last needed a new connection to it.
-    pub asked_at: Option<Instant>,
+    /// When a request last failed because no connection to it could be opened.
+    pub request_dial_failed_at: Option<Instant>,
 }
 
 /// What has arrived from one peer.
@@ -155,6 +155,14 @@ impl Signals {
     /// Changes the signals of the peer `id`.
     pub fn update_peer<T>(&self, id: ReplicaId, change: impl FnOnce(&mut PeerSignals) -> T) -> T {
         change(self.peers.lock().entry(id).or_default())
+    }
+
+    /// Forgets the pre-votes for terms up to `term`, in which another server campaigns. The controller could otherwise start an
+    /// election on their basis just after this server has voted, and would depose the winner.
+    pub(super) fn forget_pre_votes(&self, term: u64) {
+        for peer in self.peers.lock().values_mut() {
+            peer.pre_vote.take_if(|(granted, _)| *granted <= term);
+        }
     }
 
     /// Returns when a status of the peer `id` last arrived.

@@ -27,7 +27,7 @@ use restante_storage::Wal;
 use crate::config::settings::Settings;
 use crate::error::{ExitReason, ServerError};
 use crate::metrics::Metrics;
-use crate::raft::{AddressBook, LocalServer, Member, Raft, Signals, SnapshotGate, StateStore, TypeConfig};
+use crate::raft::{AddressBook, Dialer, LocalServer, Member, Raft, Signals, SnapshotGate, StateStore, TypeConfig};
 use crate::replica::clock::ClusterClock;
 use crate::replica::disk::LocalDisk;
 use crate::replica::leadership::Control;
@@ -54,6 +54,7 @@ pub(crate) struct Replica {
     pub is_backup_stopped: bool,
     pub clock: ClusterClock,
     pub addresses: Arc<AddressBook>,
+    pub dialer: Arc<Dialer>,
     pub signals: Arc<Signals>,
     pub control: Control,
     pub snapshots: Arc<SnapshotGate>,

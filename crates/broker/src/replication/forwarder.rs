@@ -15,12 +15,13 @@ use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};
 
 use crate::controller::STATUS_INTERVAL;
-use crate::raft::link::{LinkError, PeerLink, transfer_time};
+use crate::raft::link::{LinkError, transfer_time};
+use crate::raft::{DialError, PooledLink};
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 use crate::replication::proposer::Proposer;
 
-/// Delay before retrying after the leader was unreachable.
+/// Delay before batches that the leader could not take are sent again.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Runs the forwarder until Raft stops.
@@ -64,7 +65,7 @@ struct Forwarder<'a> {
 
 /// A connection to a remote leader.
 struct Connection {
-    link: PeerLink,
+    link: PooledLink,
     ping: Ping,
 }
 
@@ -96,7 +97,12 @@ impl Forwarder<'_> {
                 let is_retry = self.replica.signals.leader(self.term).answer_due.is_some();
                 match self.connect().await {
                     Ok(link) => {
-                        self.forward(Some(Connection { link, ping: Ping::Due(runtime::now()) }), is_retry).await
+                        let mut connection = Connection { link, ping: Ping::Due(runtime::now()) };
+                        let interruption = self.forward(Some(&mut connection), is_retry).await;
+                        if matches!(interruption, Interruption::Timeout) {
+                            connection.link.mark_timed_out();
+                        }
+                        interruption
                     }
                     Err(error) => {
                         tracing::debug!(%error, "cannot reach the leader");
@@ -112,17 +118,17 @@ impl Forwarder<'_> {
         }
     }
 
-    async fn connect(&mut self) -> Result<PeerLink, LinkError> {
-        let Replica { signals, addresses, host, me, .. } = self.replica;
+    async fn connect(&mut self) -> Result<PooledLink, DialError> {
+        let Replica { signals, addresses, dialer, .. } = self.replica;
         let Some(member) = self.replica.member(self.to) else {
-            return Err(LinkError::Protocol(format!("the leader's replica id {} is not in the membership", self.to)));
+            let text = format!("the leader's replica id {} is not in the membership", self.to);
+            return Err(LinkError::Protocol(text).into());
         };
         self.expect_answer(runtime::now());
-        let hello = me.hello(self.to, Purpose::Forward);
         let address = addresses.address_of(&member);
-        let opened = addresses.dial(&*host.network, &member, &hello).await;
+        let opened = dialer.link(&member, Some(self.to), Purpose::Forward).await;
         match &opened {
-            Ok(_) => self.address = Some(address),
+            Ok(link) => self.address = Some(link.address().to_owned()),
             // Any other address may be one that the leader has moved away from.
             Err(error) if error.is_connection_refused() && self.address == Some(address) => {
                 signals.update_leader(self.term, |leader| leader.refuses = true);
@@ -134,7 +140,7 @@ impl Forwarder<'_> {
 
     /// Passes batches to the local proposer, or to `connection` if the leader is remote, until that fails. `is_retry`
     /// is set if the previous connection attempt or ping got no reply from the leader.
-    async fn forward(&self, mut connection: Option<Connection>, is_retry: bool) -> Interruption {
+    async fn forward(&self, mut connection: Option<&mut Connection>, is_retry: bool) -> Interruption {
         let replica = self.replica;
         let registry = self.registry;
         // The oldest batch in flight and when it became the oldest.
@@ -152,7 +158,7 @@ impl Forwarder<'_> {
                 replica.signals.update_leader(self.term, |it| it.answer_due = it.answer_due.map(|due| due + delay));
             }
             if let Some(batch) = batch
-                && !self.send(batch, connection.as_mut()).await
+                && !self.send(batch, connection.as_deref_mut()).await
             {
                 return Interruption::Failed;
             }

@@ -374,14 +374,14 @@ fn is_supported(replica: &Replica, batch: &Batch) -> bool {
 }
 
 /// An idle peer connection is closed after this long, since it may be half-open. The peer reconnects on demand.
-pub(super) const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Passes a peer's forwarded batches to the proposer while this server leads.
 pub(crate) async fn serve_forward(
     replica: &Replica,
     proposer: &Proposer,
     from: Option<ReplicaId>,
-    mut link: PeerLink,
+    link: &mut PeerLink,
 ) -> io::Result<()> {
     // An entry larger than a peer frame could never be replicated, and would block the log.
     link.reader.set_max(limits::ENTRY_BYTES_MAX);

@@ -23,6 +23,7 @@ use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Event, Instant, Probe};
 use tokio::sync::Notify;
 
+use crate::raft::PooledLink;
 use crate::raft::link::PeerLink;
 use crate::replica::Replica;
 use crate::replication::proposer::PEER_IDLE_TIMEOUT;
@@ -35,7 +36,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a round waits for overdue timers to fire. Reads must keep working when nothing can be written.
 const OVERDUE_TIMERS_TIMEOUT: Duration = Duration::from_millis(500);
 const OVERDUE_TIMERS_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Delay before retrying after a failed round.
+/// Delay before repeating a failed round.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// This server's linearizable reads, numbered from 1 in order of arrival. [`run_read_index`] serves them.
@@ -158,6 +159,9 @@ async fn run_rounds(replica: &Arc<Replica>, reads: &ReadIndex, leader: ReplicaId
                 leader.start_round(replica).await?;
             }
             () = runtime::sleep_until(deadline.unwrap_or_else(runtime::now)), if deadline.is_some() => {
+                if let Leader::Remote(link) = &mut leader {
+                    link.mark_timed_out();
+                }
                 return Err(io::ErrorKind::TimedOut.into());
             }
         }
@@ -208,7 +212,7 @@ fn has_overdue_timers(replica: &Replica) -> bool {
 /// The server that confirms rounds.
 enum Leader {
     Local(Confirmations),
-    Remote(PeerLink),
+    Remote(PooledLink),
 }
 
 impl Leader {
@@ -217,8 +221,7 @@ impl Leader {
             return Ok(Self::Local(Confirmations::new()));
         }
         let member = replica.member(leader).ok_or_else(|| io::Error::other("the leader is not in the membership"))?;
-        let hello = replica.me.hello(leader, Purpose::ReadIndex);
-        let link = replica.addresses.dial(&*replica.host.network, &member, &hello).await;
+        let link = replica.dialer.link(&member, Some(leader), Purpose::ReadIndex).await;
         link.map(Self::Remote).map_err(io::Error::other)
     }
 
@@ -255,7 +258,7 @@ impl Leader {
 pub(crate) async fn serve_read_index(
     replica: &Arc<Replica>,
     from: Option<ReplicaId>,
-    mut link: PeerLink,
+    link: &mut PeerLink,
 ) -> io::Result<()> {
     let mut confirmations = Confirmations::new();
     loop {

@@ -107,8 +107,7 @@ async fn run_link(replica: &Replica, links: &RelayLinks, server: ReplicaId) {
 /// Opens a link, and sends its transfers until it fails.
 async fn send_transfers(replica: &Replica, links: &RelayLinks, server: ReplicaId) -> io::Result<()> {
     let member = replica.member(server).ok_or_else(|| io::Error::other("the server is not in the membership"))?;
-    let hello = replica.me.hello(server, Purpose::Relay);
-    let mut link = replica.addresses.dial(&*replica.host.network, &member, &hello).await.map_err(io::Error::other)?;
+    let mut link = replica.dialer.link(&member, Some(server), Purpose::Relay).await.map_err(io::Error::other)?;
     exchange(replica, &mut link, BytesMut::new()).await?;
     let (sender, mut queue) = mpsc::unbounded_channel();
     links.outgoing.lock().insert(server, Outgoing::Open(sender));

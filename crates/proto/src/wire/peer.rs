@@ -49,10 +49,9 @@ pub const SNAPSHOT_END: u8 = 29;
 pub const SNAPSHOT_REPLY: u8 = 30;
 /// Frame kind of a forwarded batch: `BatchHeader | command frames`.
 pub const FORWARD: u8 = 31;
-/// Frame kind of the rejection of a forwarded batch. Holds the reason as text; the connection then closes.
+/// Frame kind of the rejection of a forwarded batch. Holds the reason as text; the stream then ends.
 pub const FORWARD_REJECTED: u8 = 32;
-/// Frame kind of the reply to a request that cannot be served now. Holds the reason as text; the connection then
-/// closes.
+/// Frame kind of the reply to a request that cannot be served now. Holds the reason as text; the stream then ends.
 pub const UNAVAILABLE: u8 = 33;
 /// Frame kind of a [`LeaderRequest`].
 pub const LEADER_REQUEST: u8 = 34;
@@ -97,6 +96,12 @@ pub const FINISH_INPUT_REPLY: u8 = 63;
 pub const POLLERS: u8 = 55;
 /// Frame kind of a [`RelayRun`], followed by the list of its [`RelayRecipient`]s at the receiving server.
 pub const RELAY: u8 = 56;
+
+/// Frame kind that ends a *stream*: the frames of one use of a connection. It has no payload, and exists since release 0.4.
+///
+/// To the receiver it is the end of the input. Each side sends it once, and discards what arrives before the other's. The
+/// connection then carries the next stream, for the same [`Purpose`]. An empty stream serves as a keepalive.
+pub const END_STREAM: u8 = 57;
 
 /// Consecutive publishes of one MQTT connection to one topic, which bypass the log because nothing stores them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,7 +157,7 @@ pub struct PollerReport {
 pub type LeaderReply = Result<(), ErrorCode>;
 
 /// The purpose of a peer connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Purpose {
     /// Appends, heartbeats, votes and leadership transfers.
     Raft,
@@ -172,6 +177,13 @@ pub enum Purpose {
     FinishInput,
     /// [`RELAY`] frames, and the [`PING`]s that confirm them.
     Relay,
+}
+
+impl Purpose {
+    /// Whether a connection carries one [stream](END_STREAM) after another, if both servers have release 0.4.
+    pub fn has_streams(self) -> bool {
+        matches!(self, Self::Raft | Self::Forward | Self::ReadIndex | Self::LeaderRequest | Self::FinishInput)
+    }
 }
 
 /// An administrative request or check that only the leader can handle.

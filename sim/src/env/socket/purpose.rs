@@ -19,8 +19,10 @@ pub(super) enum Usage {
     Handshake(Vec<u8>),
     /// A connection between servers.
     Peer(Purpose),
-    /// A Raft connection that has carried log entries.
+    /// A Raft connection whose current stream has carried log entries.
     Replication,
+    /// Such a connection after the opener has ended that stream. Its next write begins another.
+    EndedReplication,
     /// A client's connection.
     Other,
 }
@@ -44,7 +46,11 @@ impl Usage {
                     _ => Self::Other,
                 };
             }
-            Self::Peer(Purpose::Raft) if bytes.len() > HEARTBEAT_BYTES_MAX => *self = Self::Replication,
+            Self::Peer(Purpose::Raft) | Self::EndedReplication if bytes.len() > HEARTBEAT_BYTES_MAX => {
+                *self = Self::Replication;
+            }
+            Self::Replication if bytes == [1, 0, 0, 0, peer::END_STREAM] => *self = Self::EndedReplication,
+            Self::EndedReplication => *self = Self::Peer(Purpose::Raft),
             _ => {}
         }
     }
@@ -54,8 +60,8 @@ impl Usage {
         match selector {
             Selector::All => true,
             Selector::New | Selector::One => false,
-            Selector::Raft => matches!(self, Self::Peer(Purpose::Raft) | Self::Replication),
-            Selector::Replication => matches!(self, Self::Replication),
+            Selector::Raft => matches!(self, Self::Peer(Purpose::Raft) | Self::Replication | Self::EndedReplication),
+            Selector::Replication => matches!(self, Self::Replication | Self::EndedReplication),
             Selector::Snapshots => matches!(self, Self::Peer(Purpose::Snapshot)),
             Selector::Forwarding => matches!(self, Self::Peer(Purpose::Forward)),
         }

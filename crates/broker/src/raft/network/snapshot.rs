@@ -11,7 +11,7 @@ use openraft::network::{NetSnapshot, RPCOption};
 use openraft::raft::SnapshotResponse;
 use tokio::io::AsyncWriteExt as _;
 
-use super::{PeerNetwork, network, unreachable_peer};
+use super::{PeerNetwork, network};
 use crate::raft::failure::StorageFailure;
 use crate::raft::format;
 use crate::raft::link::{PeerLink, transfer_time};
@@ -39,9 +39,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        self.link = None;
-        *self.connecting.get_mut() = None;
-        let mut link = self.take_link(Purpose::Snapshot).await.map_err(|e| unreachable_peer(&e))?;
+        let mut link = self.take_link(Purpose::Snapshot).await?;
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let sending = send_snapshot(&mut link, vote, snapshot, self.shared.failure.clone(), self.shared.chunk_bytes);
         futures::pin_mut!(sending, cancel);
