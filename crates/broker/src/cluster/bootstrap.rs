@@ -39,8 +39,8 @@ use crate::raft::link::{LinkError, PeerLink};
 
 /// How often the other servers are probed.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
-/// Probe rounds before problems are logged. Servers that start together need a moment to find each other.
-const QUIET_ROUNDS: u32 = 20;
+/// Time before problems are logged. Servers that start together need a moment to find each other.
+const QUIET_TIME: Duration = Duration::from_secs(2);
 /// For how many probe timeouts all other servers must report being empty before a quarantined bootstrap record counts as
 /// unused. By then any probe answered before the quarantine has timed out or been acted on.
 const UNUSED_RECORD_GRACE_TIMEOUTS: u32 = 3;
@@ -172,7 +172,8 @@ pub(crate) async fn find_identity(
         }
         let mut problems = Vec::new();
         let decided = decide(name, &me, servers, &answers, rounds, &mut problems);
-        let decided = match find_obstacle(server, &me, &decided, rounds, &mut earlier).await {
+        let is_quiet = runtime::now() < started + QUIET_TIME;
+        let decided = match find_obstacle(server, &me, &decided, is_quiet, &mut earlier).await {
             Some(obstacle) => {
                 problems.push(obstacle);
                 Decision::Wait
@@ -247,7 +248,7 @@ pub(crate) async fn find_identity(
             return Ok(Some(identity));
         }
         rounds += 1;
-        if rounds >= QUIET_ROUNDS {
+        if !is_quiet {
             for problem in &problems {
                 // Servers are started one after another, and a new one is added after its start.
                 let is_routine = runtime::now() < started + START_GRACE
@@ -271,7 +272,7 @@ async fn find_obstacle(
     server: &Bootstrapper,
     me: &BootstrapState,
     decided: &Decision,
-    round: u32,
+    is_quiet: bool,
     earlier: &mut EarlierClusters,
 ) -> Option<String> {
     let name = &server.settings.name;
@@ -291,7 +292,7 @@ async fn find_obstacle(
     match decided {
         Decision::Bootstrap(_) => check_store(earlier).await,
         // The first server decides. The others look too, so that their logs say why it does not.
-        Decision::AwaitRecord if round >= QUIET_ROUNDS => check_store(earlier).await,
+        Decision::AwaitRecord if !is_quiet => check_store(earlier).await,
         Decision::Join(member) if !me.quarantined && intent().await == Some(Intent::FirstStart) => Some(format!(
             "the data directory is as `restante init` wrote it, but {} belongs to a cluster that was bootstrapped without \
              it. If the volume of {name} is not mounted, mount it and restart. If the disk is new, run `restante prepare` \
