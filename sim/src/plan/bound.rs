@@ -45,6 +45,14 @@ impl Plan {
             + self.round_trip()
     }
 
+    /// The longest that a server which is cut off may keep its clients. It first finds its leader or its quorum silent, and then
+    /// waits for that to last.
+    pub fn release_time(&self) -> Duration {
+        // A short election timeout does not shorten the time for which peers may be silent.
+        let silence = self.longest_election_timeout().max(shipped_server().election_timeout.1);
+        silence * 3 / 2 + self.round_trip() + 8 * self.slow_commit_time()
+    }
+
     /// Whether deadlines apply. On other links, the time of a call depends on all that is queued ahead of it.
     pub fn has_fast_links(&self) -> bool {
         let bandwidth = self.mix.client_bandwidth.min(self.mix.peer_bandwidth);

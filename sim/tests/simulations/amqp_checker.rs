@@ -1,14 +1,20 @@
-//! Corrupts the AMQP methods of a real run, and expects the rule that each corruption breaks.
+//! Corrupts the AMQP methods of a real run, and expects the rule that each corruption breaks. Also checks when a server
+//! closes its connections for lack of a leader.
 
+use std::time::Duration;
+
+use restante_proto::ErrorCode;
 use restante_proto::routing::RoutingChange;
 use restante_sim::checkers::check;
 use restante_sim::cluster::Cluster;
-use restante_sim::history::Observation;
 use restante_sim::history::amqp::Event::{self, Received, Sent};
 use restante_sim::history::amqp::{Disposition, Request, Response};
+use restante_sim::history::{History, Observation};
 use restante_sim::plan::Plan;
 use restante_sim::run::run;
 use restante_sim::trace::TraceOutput;
+
+use crate::support::passes;
 
 const PLAN: &str =
     "seed 1\nservers a\nclients 2\nprotocols native\nfeatures amqp\noperations 300\nduration 8s\ntick 2ms";
@@ -50,5 +56,45 @@ fn each_corruption_breaks_its_rule() {
         }
         let found = Vec::from_iter(check(&history, &plan).into_iter().map(|violation| violation.text));
         assert!(found.iter().any(|text| text.contains(rule)), "{rule}: {found:?}");
+    }
+}
+
+/// Six clients, of which some are connected to each server.
+const CLUSTER: &str = "seed 1\nclients 6\nprotocols native\nfeatures amqp\noperations 120\nelection-timeout default\n\
+                       latency 1ms..2ms\ntick 2ms\nduration 8s";
+
+/// The times at which clients have read a `connection.close` for lack of a leader.
+fn releases(history: &History) -> Vec<Duration> {
+    let reason = ErrorCode::NoLeader.to_string();
+    let is_release =
+        |event: &Event| matches!(event, Received(0, Response::Close { text, .. }) if text.contains(&reason));
+    let entries = history.entries.iter();
+    entries
+        .filter(|it| matches!(&it.observation, Observation::Amqp(_, event) if is_release(event)))
+        .map(|it| it.at)
+        .collect()
+}
+
+#[test]
+fn server_that_is_cut_off_releases_its_clients() {
+    for fault in ["partition leader | a b c", "one-way a c > b"] {
+        let text = format!("{CLUSTER}\nat 3s for 5s {fault}");
+        let mut history = passes(&text).history;
+        let first = *releases(&history).first().expect("a client of that server");
+        assert!(first < Duration::from_secs(6), "{fault}: {first:?}");
+
+        // With an earlier start of the fault, the same closes are late.
+        history.faults[0].during.start -= Duration::from_secs(2);
+        let found = check(&history, &text.parse().unwrap());
+        assert!(found.iter().any(|it| it.text.contains("keeps its client")), "{fault}: {found:?}");
+    }
+}
+
+#[test]
+fn election_keeps_the_clients_of_the_other_servers() {
+    for fault in ["crash leader", "isolate leader"] {
+        let history = passes(&format!("{CLUSTER}\nat 3s for 5s {fault}")).history;
+        let during = &history.faults[0].during;
+        assert_eq!(releases(&history).into_iter().find(|at| during.contains(at)), None, "{fault}");
     }
 }

@@ -1,4 +1,5 @@
-//! Checks that each rejected or closed connection has a cause, and that a connection ends after its client has left.
+//! Checks that each rejected or closed connection has a cause, that a server which is cut off closes its connections, and that
+//! a connection ends after its client has left.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use crate::checkers::security::authorized::{REVOCATION_TIME, is_logged_out, refu
 use crate::guarantee::Guarantee::{Authorized, Available, Durable, Honest};
 use crate::guarantee::Violation;
 use crate::history::amqp::{ChannelId, Request, Response};
-use crate::history::{Action, Hangup};
+use crate::history::{Action, Hangup, StartedFault};
+use crate::plan::{Fault, NetworkFault};
 
 impl<'a> Socket<'a> {
     fn is_disturbed(&self, by: Duration) -> bool {
@@ -66,6 +68,67 @@ impl<'a> Socket<'a> {
         };
         self.require(has_cause, Available, closed.at, "a client was turned away without a cause", &(answer, hangup))?;
         Ok(None)
+    }
+
+    /// Checks that a server which is cut off from all others does not keep the client, whatever that is waiting for. Its
+    /// heartbeats would hide from the client that it must move.
+    pub(super) fn check_release(&self) -> Checked {
+        let Self { audit, record, closed, .. } = *self;
+        let faults = &audit.history.faults;
+        let is_close = |it: &&(_, ChannelId, &Response)| matches!(it, (_, 0, Response::Close { .. }));
+        let released = self.received.iter().find(is_close).map_or(closed.at, |it| it.0.at);
+        for cut in faults.iter().filter(|it| audit.plan.has_fast_links() && self.is_cut_off_by(it)) {
+            let since = cut.during.start.max(record.start.at);
+            let due = since + audit.plan.release_time();
+            let may_delay_close = |it: &StartedFault| {
+                // TCP resends with a backoff, so a fault has an effect for as long again as it has lasted.
+                let lasts_until = it.during.end.saturating_add(it.during.end.saturating_sub(it.during.start));
+                it.during.start <= due && since <= lasts_until && !self.spares_client(&it.fault)
+            };
+            let is_timely = released.min(cut.during.end) <= due || faults.iter().any(may_delay_close);
+            self.require(
+                is_timely,
+                Available,
+                due,
+                "a server that is cut off keeps its client",
+                &cut.fault.to_string(),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Whether a fault lets no connection work between its server and any other, in a cluster whose quorum needs another.
+    fn is_cut_off_by(&self, StartedFault { fault, during }: &StartedFault) -> bool {
+        let sides = match fault {
+            Fault::Network(NetworkFault::Partition(all) | NetworkFault::Bridge(all) | NetworkFault::Hold(all)) => {
+                all.clone()
+            }
+            Fault::Network(NetworkFault::OneWay(from, to)) => vec![from.clone(), to.clone()],
+            _ => return false,
+        };
+        let side_of = |server: &str| sides.iter().position(|side| side.iter().any(|it| it == server));
+        let is_apart = |other: &str| side_of(other).zip(side_of(self.server)).is_some_and(|(one, own)| one != own);
+        let Self { audit, .. } = *self;
+        // A change of the members may make the server the only voter.
+        let mut earlier = audit.history.faults.iter().filter(|it| it.during.start <= during.end);
+        let others = Vec::from_iter(audit.plan.server_hosts().into_iter().filter(|it| it != self.server));
+        audit.plan.servers.len() > 1
+            && audit.plan.voters.get() > 1
+            && audit.state(audit.state_at(during.start)).servers.members.contains_key(self.server)
+            && !earlier.any(|it| matches!(it.fault, Fault::Membership(_)))
+            && others.iter().all(|it| is_apart(it))
+    }
+
+    /// Whether a fault leaves the client, its server and the link between them alone.
+    fn spares_client(&self, fault: &Fault) -> bool {
+        let hosts = fault.hosts();
+        let names = |host: &str| hosts.iter().any(|it| it == host);
+        let spares_server = match fault {
+            Fault::Network(NetworkFault::Isolate(_) | NetworkFault::ClosePort(_)) => !names(self.server),
+            Fault::Network(_) => true,
+            _ => !names(self.server),
+        };
+        spares_server && !hosts.is_empty() && !names(&self.record.process.client)
     }
 
     /// Whether its server was in the cluster when the client connected.

@@ -83,6 +83,7 @@ pub(super) fn check(audit: &Audit<'_>) -> Vec<Violation> {
     let mut results =
         Vec::from_iter(unknown.map(|(_, all)| Err(all[0].violation(Guarantee::Honest, "a connection has no client"))));
     for socket in sockets.values() {
+        results.push(socket.check_release());
         match socket.check_handshake() {
             Ok(Some((id, actor))) => {
                 let it = Connection { socket, audit, id, actor, published };
@@ -172,7 +173,8 @@ impl Socket<'_> {
             || last_throttled(self.audit, self.record.id, self.record.start.at, by).is_some()
     }
 
-    /// A connection cannot change its server, so any fault excuses a wait. The stages require that it ends after the faults.
+    /// A connection cannot change its server, so any fault excuses a wait. [`Self::check_release`] limits it at a server that is
+    /// cut off, and the stages require that it ends after the faults.
     fn check_wait(&self, Range { start, end }: Range<Duration>, what: &str, subject: &dyn Debug) -> Checked {
         let due = start + 2 * self.audit.round_trip;
         let is_timely = end <= due
