@@ -212,6 +212,19 @@ tests:
         exp_samples:
           - { labels: '{job="restante", instance="a", role="server", severity="critical"}', value: 1 }
 
+  - name: RestanteHistoryForked fires at once
+    interval: 1m
+    input_series:
+      - { series: 'restante_history_forked{job="restante", instance="a"}', values: 0+0x4 1+0x5 }
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteHistoryForked", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteHistoryForked", alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - { labels: '{instance="a", job="restante", severity="critical"}', value: 1 }
+
   - name: RestanteStateDiverged and RestanteStateDisputed fire at once
     interval: 1m
     input_series:

@@ -134,6 +134,14 @@ groups:
           description: The {{ $labels.role }} certificate of {{ $labels.instance }} has expired, so new connections fail.
           runbook_url: docs/how-to/respond-to-alerts.md#restantecertificateexpired
 
+      - alert: RestanteHistoryForked
+        expr: max by (job, instance) (restante_history_forked{job=~"restante.*"}) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: Acked messages may exist only on one server
+          description: "{{ $labels.instance }} has committed entries that other servers lack. Rescue its data before you replace it."
+          runbook_url: docs/how-to/respond-to-alerts.md#restantehistoryforked
+
       - alert: RestanteStateDiverged
         expr: max by (job, instance) (restante_state_diverged{job=~"restante.*"}) == 1
         labels: { severity: critical }

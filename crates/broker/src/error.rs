@@ -7,7 +7,7 @@ use restante_state::Unsupported;
 use restante_storage::{OpenError, StorageError, WalError, is_full};
 
 use crate::config::settings::SettingsError;
-use crate::raft::{FailureCause, StorageFailure};
+use crate::raft::{FailureCause, Fork, StorageFailure};
 
 /// Why a server stopped without being asked to.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +59,8 @@ pub enum ServerError {
 pub(crate) enum ExitReason {
     /// The data is damaged and must be quarantined. Holds a human-readable reason.
     Damaged(String),
+    /// The cluster has continued without entries that this server has committed, so its data must be kept.
+    Forked(Fork),
     /// A fatal error.
     Failed(ServerError),
 }
@@ -93,6 +95,7 @@ impl From<ExitReason> for StartError {
     fn from(exit: ExitReason) -> Self {
         match exit {
             ExitReason::Damaged(reason) => Self::Damaged(reason),
+            ExitReason::Forked(fork) => Self::Other(ServerError::Stopped(format!("the history has {fork}"))),
             ExitReason::Failed(error) => Self::Other(error),
         }
     }

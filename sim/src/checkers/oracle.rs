@@ -78,7 +78,7 @@ impl Oracle for Checkers {
         self.raft.read(host, event).map_err(Verdict::Disagreement)?;
         // The digests have agreed so far, so this is a false alarm.
         if let Event::StatesDiffer { reason } = event {
-            return Err(unavailable(format!("{host} reports a divergence of equal states: {reason}")));
+            return Err(unavailable(format!("{host} reports a divergence or a fork of equal states: {reason}")));
         }
         if context.has_undamaged_disk
             && let Some(reason) = reported_damage(event)

@@ -143,7 +143,7 @@ fn server_that_is_cut_off_releases_its_clients_when_it_stops_taking_new_ones() {
     signal_others("STOP");
     wait_for("the server to notice", || (ask(&address, "GET", "/health/serving", None).status == 503).then_some(()));
     assert!(Client::connect(&address, 0).is_none());
-    // A server that still held the connections would now resume, and keep them for good.
+    // A server that still held the connections would now resume, and never close them.
     signal_others("CONT");
     for mut client in clients {
         let closed = client.next();

@@ -232,6 +232,7 @@ impl Broker {
         let process = &self.0.process;
         match process.node() {
             Some(node) => Ok(node),
+            None if let Some(forked) = process.forked.get() => Err(forked.problem.message.clone()),
             None if process.bootstrapper.state().is_some() => Err("the server belongs to no cluster yet".to_owned()),
             None => Err("the server is starting".to_owned()),
         }

@@ -283,6 +283,7 @@ fn own_frame(replica: &Replica, to: Option<ReplicaId>) -> StatusFrame {
         backed_up: replica.backed_up().unwrap_or(0),
         referral: to.and_then(|to| referral_for(replica, to)),
         hashes: replica.store.comparison.lock().exchange_for(to),
+        history: replica.history.exchange_for(to),
     }
 }
 
@@ -296,12 +297,16 @@ fn referral_for(replica: &Replica, to: ReplicaId) -> Option<ServerAddress> {
 }
 
 fn receive(replica: &Replica, frame: StatusFrame) {
-    let StatusFrame { server, replica_id, boot, sequence, status, backed_up, referral, hashes } = frame;
+    let StatusFrame { server, replica_id, boot, sequence, status, backed_up, referral, hashes, history } = frame;
     if server.name == replica.me.name || replica_id == replica.me.replica_id || !is_address(&server.address) {
         return;
     }
-    replica.objects.iter().for_each(|objects| objects.raise_backed_up(backed_up));
-    replica.store.comparison.lock().receive(replica_id, hashes);
+    // The indexes of another history say nothing about this one.
+    let has_other_history = replica.history.receive(replica_id, history);
+    if !has_other_history {
+        replica.objects.iter().for_each(|objects| objects.raise_backed_up(backed_up));
+    }
+    replica.store.comparison.lock().receive(replica_id, if has_other_history { Default::default() } else { hashes });
     let mut peers = replica.signals.peers.lock();
     // A replaced disk may still be running at another address.
     let has_successor = peers

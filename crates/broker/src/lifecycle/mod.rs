@@ -1,5 +1,6 @@
 //! Assembles the parts of a server, runs them, and restarts them after a quarantine.
 
+pub(crate) mod forked;
 pub(crate) mod node;
 mod peer_network;
 pub(crate) mod peers;

@@ -40,7 +40,8 @@ use crate::object_store::run_object_store;
 use crate::pool::FairPool;
 use crate::raft;
 use crate::raft::{
-    AddressBook, Dialer, LocalClock, LocalServer, LogStore, NetworkFactory, Raft, StateMachineHandle, StateStore,
+    AddressBook, Dialer, HistoryGuard, LocalClock, LocalServer, LogStore, NetworkFactory, Raft, RaftLog,
+    StateMachineHandle, StateStore,
 };
 use crate::recovery::RecoveredState;
 use crate::registry::SessionRegistry;
@@ -166,6 +167,8 @@ impl Node {
         }
         let raft = raft.map_err(|fatal| StartError::from(ExitReason::from_storage(&storage_failure, &fatal)))?;
         raft_metrics.get_or_init(|| raft.metrics());
+        let raft_log = RaftLog { raft: raft.clone(), wal: log.clone(), signals: signals.clone() };
+        let history = HistoryGuard::new(state.lineage.clone(), raft_log, settings.request_timeout() * 2);
         let replica = Arc::new(Replica {
             settings: settings.clone(),
             host: host.clone(),
@@ -189,6 +192,7 @@ impl Node {
             addresses,
             dialer,
             signals,
+            history,
             control: Control::new(),
             snapshots: Arc::default(),
             overdue_purge_index,
@@ -285,6 +289,10 @@ impl Node {
                 self.end(&exit).await;
                 return exit;
             }
+            if let Some(fork) = replica.lost_fork() {
+                self.shut_down().await;
+                return ExitReason::Forked(fork);
+            }
             if leaving.is_none()
                 && let Some(reason) = replica.store.damage()
             {
@@ -308,7 +316,7 @@ impl Node {
                 () = next_state(&mut states) => {}
                 // An error means that Raft has stopped. Its last metrics give the reason, unless it panicked.
                 changed = metrics.changed() => is_gone = changed.is_err(),
-                // Poll for retirement: a peer's rejection does not change any Raft metric.
+                // Poll for retirement and forks, which do not change any Raft metric.
                 () = runtime::sleep(Duration::from_millis(500)) => {}
             }
         }
@@ -318,11 +326,12 @@ impl Node {
     async fn end(&self, reason: &ExitReason) {
         match reason {
             ExitReason::Damaged(_) => self.stop().await,
-            ExitReason::Failed(_) => self.shut_down().await,
+            ExitReason::Forked(_) | ExitReason::Failed(_) => self.shut_down().await,
         }
     }
 
-    async fn shut_down(&self) {
+    /// Ends all sessions, and stops Raft.
+    pub async fn shut_down(&self) {
         self.registry.set_unavailable(Some(ErrorCode::Stopping));
         self.registry.lock().end_bound_sessions(&ErrorCode::Stopping);
         self.replica.stop_raft().await;

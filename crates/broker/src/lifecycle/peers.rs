@@ -79,7 +79,7 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
     link.writer.put(peer::HELLO_REPLY, &HelloReply::Welcome { versions: proto::PEER_VERSIONS }).await?;
     match hello.purpose {
         Purpose::Status => serve_status(&node.replica, &hello, link).await,
-        Purpose::Snapshot => receive_snapshot(&node.replica, &hello.name, link).await,
+        Purpose::Snapshot => receive_snapshot(&node.replica, &hello, link).await,
         Purpose::Relay => {
             serve_relay(&node.replica, &node.registry, &node.read_index, &node.relay_links, &hello, link).await
         }
@@ -113,6 +113,8 @@ async fn serve_stream(node: &Node, hello: &Hello, link: &mut PeerLink) -> io::Re
         Purpose::Raft => {
             let replica = &*node.replica;
             let checks = AdmissionChecks {
+                from: hello.from.unwrap_or_default(),
+                history: &replica.history,
                 append_bytes: replica.settings.append_bytes,
                 has_space: |bytes, is_final| replica.accept_entries(bytes as u64, is_final),
                 suspects_leader: |term| {
@@ -161,17 +163,19 @@ async fn serve_stream(node: &Node, hello: &Hello, link: &mut PeerLink) -> io::Re
     }
 }
 
-/// Receives a snapshot from the leader `from`, and records how that went.
-async fn receive_snapshot(replica: &Replica, from: &Name, link: PeerLink) -> io::Result<()> {
+/// Receives a snapshot from the leader that has sent `hello`, and records how that went.
+async fn receive_snapshot(replica: &Replica, hello: &Hello, link: PeerLink) -> io::Result<()> {
     const FINISHED: &str = "snapshot_finished";
+    let from = &hello.name;
+    let from_id = hello.from.unwrap_or_default();
     let name = &replica.me.name;
     let events = &replica.metrics.events;
     let started_at = runtime::now();
     let message =
         format!("{name} began to receive a snapshot from {from}: the entries that it lacks have left the log");
     events.record_unless_repeated(Severity::Info, ("snapshot_started", FINISHED), Some(name), message);
-    let received =
-        serve_snapshot(replica.raft.clone(), replica.store.clone(), link, &replica.signals, &replica.snapshots).await;
+    let Replica { raft, store, signals, snapshots, history, .. } = replica;
+    let received = serve_snapshot(raft.clone(), store.clone(), link, signals, snapshots, history, from_id).await;
     match &received {
         Ok(()) => {
             let message = format!("{name} received the snapshot from {from} in {}", elapsed_since(started_at));

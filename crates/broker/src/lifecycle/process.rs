@@ -1,6 +1,6 @@
 //! State that lasts as long as the server, across the nodes that it runs.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use restante_runtime::{Disk, Host, Instant};
@@ -8,6 +8,7 @@ use restante_runtime::{Disk, Host, Instant};
 use crate::cluster::bootstrap::Bootstrapper;
 use crate::cluster::takeover::Takeovers;
 use crate::config::settings::Settings;
+use crate::lifecycle::forked::Forked;
 use crate::lifecycle::node::Node;
 use crate::lifecycle::peer_network::PeerNetwork;
 use crate::metrics::Metrics;
@@ -30,6 +31,8 @@ pub(crate) struct Process {
     pub surveys: SharedSurveys,
     pub account_scans: AccountScans,
     pub takeovers: Takeovers,
+    /// Set once the server has stopped for a fork. It then runs no node.
+    pub forked: OnceLock<Forked>,
     node: Mutex<Option<Arc<Node>>>,
 }
 
@@ -49,6 +52,7 @@ impl Process {
             surveys: SharedSurveys::default(),
             account_scans: AccountScans::default(),
             takeovers: Takeovers::default(),
+            forked: OnceLock::new(),
             node: Mutex::default(),
         }
     }
@@ -56,6 +60,12 @@ impl Process {
     /// The running node, once the server belongs to a cluster.
     pub fn node(&self) -> Option<Arc<Node>> {
         self.node.lock().clone()
+    }
+
+    /// The node whose state has the users and their permissions. After a fork that is the stopped one, so that an operator can
+    /// still read the status.
+    pub fn node_with_users(&self) -> Option<Arc<Node>> {
+        self.node().or_else(|| self.forked.get()?.node.clone())
     }
 
     pub fn set_node(&self, node: Option<Arc<Node>>) {

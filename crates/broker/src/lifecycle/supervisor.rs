@@ -12,6 +12,7 @@ use restante_storage::{DataDirectory, OpenError, Wal};
 use crate::cluster::bootstrap::find_identity;
 use crate::controller::SLOW_SYNC_TIME;
 use crate::error::{ExitReason, ServerError, StartError, disk_failed};
+use crate::lifecycle::forked::{self, read_fork};
 use crate::lifecycle::node::Node;
 use crate::lifecycle::process::Process;
 use crate::metrics::Metrics;
@@ -25,7 +26,7 @@ const IMMEDIATE_RESTARTS: u32 = 8;
 /// Upper bound on that delay.
 const RESTART_DELAY_MAX_SECS: u32 = 300;
 
-/// Opens the data directory, quarantining it if its metadata files are damaged.
+/// Opens the data directory, quarantining it if its metadata files are damaged. One whose history has forked is left alone.
 pub(crate) async fn open_directory(
     disk: Arc<dyn Disk>,
     name: &Name,
@@ -33,7 +34,7 @@ pub(crate) async fn open_directory(
 ) -> Result<DataDirectory, OpenError> {
     let files = disk.clone();
     let (opened, damage) = runtime::blocking(move || match DataDirectory::open(files.clone()) {
-        Err(damaged @ OpenError::Damaged { .. }) => {
+        Err(damaged @ OpenError::Damaged { .. }) if !matches!(read_fork(&*files), Ok(Some(_))) => {
             runtime::probe(Probe::DirectoryQuarantined);
             let reason = damaged.to_string();
             (DataDirectory::quarantine_and_open(files, &reason), Some(reason))
@@ -71,6 +72,11 @@ fn report_quarantine(metrics: &Metrics, name: &Name, disk: &dyn Disk, reason: &s
 /// Runs one node after another. When a node's data is damaged it is quarantined, and the server rejoins with an empty
 /// disk.
 pub(crate) async fn supervise(process: &Process, mut directory: DataDirectory) -> Result<(), ServerError> {
+    let disk = process.disk.clone();
+    let fork = runtime::blocking(move || read_fork(&*disk)).await.map_err(disk_failed)?;
+    if let Some((fork, identity)) = fork.zip(directory.identity()) {
+        match Box::pin(forked::resume(process, fork, &directory, identity)).await {}
+    }
     let mut quarantines = 0;
     loop {
         let identity = match directory.identity() {
@@ -127,6 +133,7 @@ pub(crate) async fn supervise(process: &Process, mut directory: DataDirectory) -
                             node.replica.wal.release().await;
                             reason
                         }
+                        ExitReason::Forked(fork) => match Box::pin(forked::enter(process, fork, node)).await {},
                         ExitReason::Failed(error) => return Err(error),
                     }
                 }

@@ -16,6 +16,7 @@ use restante_state::{Response, Scan};
 
 use crate::lifecycle::node::Node;
 use crate::lifecycle::process::Process;
+use crate::monitoring::fork::report_fork;
 use crate::monitoring::scan::Scanner;
 use crate::monitoring::status::{member_report, startup_report};
 use crate::monitoring::view::{EVENTS_MAX, Survey, add_problems, add_tenant_problems};
@@ -55,6 +56,9 @@ pub(crate) async fn local_report(process: &Process, detail: StatusDetail) -> Rep
     };
     if process.node().is_none() {
         report.problems.extend(process.slow_start.lock().clone());
+    }
+    if let Some(forked) = process.forked.get() {
+        report_fork(&mut report, &forked.problem);
     }
     report.uptime_ms = runtime::now().saturating_duration_since(process.started_at).as_millis() as u64;
     report

@@ -189,6 +189,8 @@ pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Op
     }
     super::object_store::find_problems(replica, &mut add);
     problems.extend(super::certificates::certificate_problems(&replica.settings));
+    let others = replica.undecided_forks();
+    problems.extend((!others.is_empty()).then(|| super::fork::undecided_fork(&replica.settings, &path, &others)));
     problems.extend(servers.iter().filter_map(clock_skew));
     if replica.store.state_machine.lock().paused_at().is_some() {
         let message = "schedules, deliveries and expiry are paused: the cluster was restored with --paused";

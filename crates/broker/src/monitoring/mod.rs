@@ -3,6 +3,7 @@
 pub(crate) mod accounts;
 mod certificates;
 mod exchanges;
+pub(crate) mod fork;
 pub(crate) mod health;
 pub(crate) mod history;
 mod object_store;

@@ -1,6 +1,7 @@
 //! The page that Prometheus scrapes.
 
 use prometheus_client::registry::Unit;
+use restante_proto::monitoring::cluster::Report;
 use restante_proto::request::query::{Answer, Query};
 use restante_proto::security::permission::Grants;
 use restante_proto::wire::client::Status;
@@ -26,7 +27,7 @@ pub(crate) async fn render_page(
     grants: &Grants,
     metrics: &Metrics,
     member: Option<(&Replica, &SessionRegistry)>,
-    status: &Status,
+    Report { status, problems, .. }: &Report,
     usage: &Usage,
 ) -> String {
     let mut page = MetricsPage::default();
@@ -44,6 +45,9 @@ pub(crate) async fn render_page(
         let age = oldest_unacked_ms(&mut scanner, registry).await as f64 / 1000.0;
         page.float_gauges("oldest_unacked_age", help, Some(Unit::Seconds), [(Vec::new(), age)]);
     }
+    let help =
+        "1 if the server has committed entries that conflict with those of another, so that its data must be rescued.";
+    page.gauge("history_forked", help, None, problems.iter().any(|it| it.code == super::fork::FORKED).into());
     put_server(&mut page, status, usage);
     put_membership(&mut page, status, member.is_some_and(|(replica, registry)| serving(replica, registry).is_ok()));
     put_network(&mut page, metrics, status, usage);

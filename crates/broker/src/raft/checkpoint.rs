@@ -175,16 +175,17 @@ impl StateStore {
             return Ok(());
         }
         let started = runtime::now();
-        let (changes, meta, size) = {
+        let (changes, meta, encoded, size) = {
             let mut state_machine = self.state_machine.lock();
             // A partly applied entry must never be stored.
             let Ok(changes) = state_machine.take_changes() else { return Ok(()) };
             let (applied, membership) = self.applied();
-            (changes, CheckpointMeta { applied, membership }, StateSize::of(&state_machine))
+            let meta = CheckpointMeta { applied, membership };
+            let encoded = meta.encode_with(&self.lineage.lock());
+            (changes, meta, encoded, StateSize::of(&state_machine))
         };
         let checkpoint = self.checkpoint.clone();
         let disk = self.disk.clone();
-        let encoded = meta.encode();
         let before = *self.stored_size.lock();
         // A growing state would use up the ballast, and leave nothing for the checkpoint after a purge.
         let kept = if size.total > before.total { self.ballast.bytes().min(BALLAST_BASE_BYTES) } else { 0 };

@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::clock::ClockReading;
 use super::format::{self, Encodable as _, Encoded};
+use super::lineage::Lineage;
 use super::types::{Entry, EntryBody, LogId, Membership, Payload, SnapshotMeta, TypeConfig, Vote};
+use restante_proto::release::v0_4;
 use restante_proto::wire::{frame, peer};
 use restante_storage::WalEntry;
 
@@ -118,13 +120,26 @@ pub(super) struct SnapshotBegin {
     #[serde(with = "format")]
     meta: SnapshotMeta,
     crc: u32,
+    /// The encoded [`Lineage`] of the snapshot, which has a checksum of its own.
+    #[serde(default, with = "v0_4")]
+    lineage: Bytes,
 }
 
 impl SnapshotBegin {
     /// Creates the frame for snapshot `meta`, sent by the leader holding `vote`.
     pub fn new(vote: Vote, meta: SnapshotMeta) -> Self {
         let crc = Self::checksum(&vote, &meta);
-        Self { vote, meta, crc }
+        Self { vote, meta, crc, lineage: Bytes::new() }
+    }
+
+    /// Adds the snapshot's lineage.
+    pub fn with_lineage(self, lineage: &Lineage) -> Self {
+        Self { lineage: lineage.encode(), ..self }
+    }
+
+    /// The snapshot's lineage. That of a sender of release 0.3 has only the last entry.
+    pub fn lineage(&self) -> Lineage {
+        Lineage::restore(&self.lineage, self.meta.last_log_id)
     }
 
     fn checksum(vote: &Vote, meta: &SnapshotMeta) -> u32 {

@@ -11,8 +11,10 @@ mod divergence;
 mod failure;
 #[cfg(test)]
 pub(crate) mod fixtures;
+mod fork;
 pub(crate) mod format;
 mod identity;
+mod lineage;
 pub mod link;
 mod log_store;
 mod messages;
@@ -34,7 +36,9 @@ pub use clock::{ClockReading, LocalClock};
 pub use dialer::{DialError, Dialer, PooledLink, Standby};
 pub use divergence::{Comparison, Finding, Location};
 pub use failure::{FailureCause, StorageFailure};
+pub use fork::{Fork, HistoryGuard, LocalLog, RaftLog};
 pub use identity::LocalServer;
+pub use lineage::Lineage;
 pub use log_store::LogStore;
 pub use network::NetworkFactory;
 pub use serve::{AdmissionChecks, SnapshotGate, end_lease, serve_raft, serve_snapshot};
@@ -70,7 +74,7 @@ pub fn config(election_timeout: (Duration, Duration)) -> Result<Arc<openraft::Co
         enable_leader_restore: Some(false),
         // A disk rolled back to an older state lacks entries it once acked. Without this option the leader would still
         // count it as having them and retry later entries in a tight loop. Once caught up, that server learns from the
-        // address announcer that its peers know a later boot of it.
+        // address announcer if the log has batches from a later boot of it.
         allow_log_reversion: Some(true),
         ..openraft::Config::default()
     };

@@ -14,16 +14,17 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteResponse};
 use openraft_rt::watch::WatchReceiver as _;
 
 use super::clock::LocalClock;
+use super::fork::HistoryGuard;
 use super::format::{self, Encoded};
+use super::lineage::Lineage;
 use super::link::{FrameReader, PeerLink, decode_payload};
 use super::messages::{self, SnapshotBegin, VoteRequest};
 use super::signals::Signals;
 use super::state_machine::{SnapshotData, StateStore};
 use super::types::{Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
-use restante_proto::Release;
-use restante_proto::limits;
 use restante_proto::wire::frame::{self, Frame};
 use restante_proto::wire::peer;
+use restante_proto::{Release, ReplicaId, limits};
 use restante_runtime as runtime;
 use restante_runtime::{Event, Probe, WatchSender, watch};
 use restante_storage::{SealedSnapshot, is_full};
@@ -39,7 +40,11 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks that run before a request reaches openraft.
-pub struct AdmissionChecks<R, F, M, S> {
+pub struct AdmissionChecks<'a, R, F, M, S> {
+    /// The peer.
+    pub from: ReplicaId,
+    /// Keeps out a peer whose committed entries conflict with this server's.
+    pub history: &'a HistoryGuard,
     /// Reading pauses while this many bytes of entries are waiting for the WAL.
     pub append_bytes: usize,
     /// Returns whether the disk has space for this many bytes of entries, given whether they are rejected otherwise.
@@ -76,6 +81,7 @@ pub async fn serve_raft(
     signals: &Signals,
     clock: Arc<LocalClock>,
     checks: AdmissionChecks<
+        '_,
         impl Fn(usize, bool) -> bool + Send,
         impl Fn(u64) -> bool + Send + Sync,
         impl Fn() -> bool + Send,
@@ -98,6 +104,8 @@ pub async fn serve_raft(
     let mut unadmitted: Option<(AppendEntriesRequest<TypeConfig>, usize, bool)> = None;
     // The commit index in the previous request.
     let mut committed = None;
+    // The leader's vote in the previous append.
+    let mut leader = None;
     loop {
         if let Some((request, bytes, mut is_awaited)) = unadmitted.take() {
             let has_news = std::mem::replace(&mut committed, request.leader_commit) != request.leader_commit;
@@ -157,12 +165,20 @@ pub async fn serve_raft(
             () = runtime::sleep(IDLE_TIMEOUT) => return Ok(()),
             frame = reader.next_reporting(|bytes| signals.record_partial_append(bytes)), if can_read => {
                 let Some(frame) = frame? else { return Ok(()) };
-                if !matches!(frame.kind, peer::APPEND | peer::COMMITTED) && !(checks.is_member)() {
-                    return Ok(());
+                if !matches!(frame.kind, peer::APPEND | peer::COMMITTED) {
+                    if !(checks.is_member)() {
+                        return Ok(());
+                    }
+                    checks.history.await_comparison(checks.from).await;
+                    checks.history.check(checks.from)?;
                 }
                 match frame.kind {
                     peer::APPEND | peer::COMMITTED => {
                         let request = messages::take_append(&frame.payload).map_err(invalid)?;
+                        if leader.replace(request.vote) != Some(request.vote) {
+                            checks.history.await_comparison(checks.from).await;
+                        }
+                        checks.history.check_append(checks.from, &request)?;
                         record_append(signals, &request);
                         unadmitted = Some((request, frame.payload.len(), frame.kind == peer::APPEND));
                     }
@@ -280,16 +296,22 @@ async fn unless_disconnected<T, E: Into<Box<dyn std::error::Error + Send + Sync>
 /// Receives and installs one snapshot.
 ///
 /// # Errors
-/// Fails on a connection or disk error. The leader then retries.
+/// Fails on a connection or disk error, or if the leader `from` has another history. The leader then retries.
 pub async fn serve_snapshot(
     raft: Raft,
     store: Arc<StateStore>,
     mut link: PeerLink,
     signals: &Signals,
     gate: &SnapshotGate,
+    history: &HistoryGuard,
+    from: ReplicaId,
 ) -> io::Result<()> {
     let begin: SnapshotBegin = runtime::timeout(CHUNK_TIMEOUT, link.read_response(peer::SNAPSHOT_BEGIN)).await??;
+    let lineage = begin.lineage();
     let (vote, meta) = begin.verify().map_err(invalid)?;
+    history.await_comparison(from).await;
+    let check_history = || history.check_snapshot(from, &lineage);
+    check_history()?;
     if store.divergence().is_some() {
         return Err(io::Error::other("a snapshot would overwrite the state that has diverged"));
     }
@@ -298,7 +320,15 @@ pub async fn serve_snapshot(
     // Unsent keepalives. The leader reads nothing until it has sent every chunk, which can take hours, so a blocking
     // write would deadlock the transfer.
     let mut out = BytesMut::new();
-    let installing = receive_and_install(&raft, &store, &mut reader, signals, gate, vote, meta);
+    let installing = receive_and_install(
+        &raft,
+        &store,
+        &mut reader,
+        signals,
+        gate,
+        Incoming { vote, meta, lineage: &lineage },
+        check_history,
+    );
     futures::pin_mut!(installing);
     let response = loop {
         tokio::select! {
@@ -340,14 +370,22 @@ impl Drop for SnapshotProgress<'_> {
     }
 }
 
+/// A snapshot whose chunks are about to arrive.
+struct Incoming<'a> {
+    /// The vote of its sender.
+    vote: Vote,
+    meta: SnapshotMeta,
+    lineage: &'a Lineage,
+}
+
 async fn receive_and_install(
     raft: &Raft,
     store: &StateStore,
     reader: &mut FrameReader,
     signals: &Signals,
     gate: &SnapshotGate,
-    vote: Vote,
-    meta: SnapshotMeta,
+    Incoming { vote, meta, lineage }: Incoming<'_>,
+    check_history: impl Fn() -> io::Result<()>,
 ) -> io::Result<Vote> {
     let mut superseded = pin!(superseded(raft, gate, vote.leader_id.term));
     let progress = SnapshotProgress { signals, term: vote.leader_id.term };
@@ -358,7 +396,9 @@ async fn receive_and_install(
     };
     let (free_bytes, _receiving) = unless_superseded(ready, superseded.as_mut()).await?;
     runtime::observe(|| Event::SnapshotReceiving { index: meta.last_log_id.map_or(0, |id| id.index) });
-    let sealed = match receive_snapshot(store, reader, &progress, &meta, superseded).await {
+    let received = receive_snapshot(store, reader, &progress, &meta, lineage, superseded).await;
+    // A status may have shown a conflict meanwhile.
+    let sealed = match received.and_then(|sealed| check_history().map(|()| sealed)) {
         Err(error) if is_full(&error) => {
             store.give_up_receiving(free_bytes).await;
             return Err(error);
@@ -431,6 +471,7 @@ async fn receive_snapshot(
     reader: &mut FrameReader,
     progress: &SnapshotProgress<'_>,
     meta: &SnapshotMeta,
+    lineage: &Lineage,
     mut superseded: Pin<&mut impl Future<Output = ()>>,
 ) -> io::Result<SealedSnapshot> {
     let mut writer = store.receive().await?;
@@ -460,7 +501,7 @@ async fn receive_snapshot(
     if !writer.is_complete() {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "a snapshot ended before its last chunk"));
     }
-    store.seal(writer, meta).await
+    store.seal(writer, meta, lineage).await
 }
 
 /// Reads the next frame, timing out only if no bytes arrive for [`CHUNK_TIMEOUT`]. A fixed deadline would fail on every

@@ -131,6 +131,11 @@ impl Signals {
         if latest == term { signals } else { LeaderSignals::default() }
     }
 
+    /// The latest term whose leader has sent anything.
+    pub(super) fn leader_term(&self) -> u64 {
+        self.leader.lock().0
+    }
+
     /// Changes the signals of the leader of `term`, unless a later term is known.
     pub fn update_leader(&self, term: u64, change: impl FnOnce(&mut LeaderSignals)) {
         let (latest, signals) = &mut *self.leader.lock();

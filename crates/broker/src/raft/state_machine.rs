@@ -20,6 +20,8 @@ use serde::{Deserialize, Serialize};
 use super::checkpoint::{SpaceShortage, StateSize};
 use super::divergence::{Comparison, Finding, Location};
 use super::failure::StorageFailure;
+use super::fork::Fork;
+use super::lineage::Lineage;
 use super::records::CheckpointRecords;
 use super::types::{Entry, EntryBody, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::config::batch_limits::BatchLimits;
@@ -95,6 +97,8 @@ pub struct StateStore {
     pub(super) listener: Arc<dyn ApplyListener>,
     /// Compares the recent effect hashes with those of the other servers. It is locked after `state_machine`.
     pub comparison: Mutex<Comparison>,
+    /// The terms of the applied entries. It changes only while `state_machine` is locked.
+    pub lineage: Arc<Mutex<Lineage>>,
     /// See [`Self::taken_digest`]. The newest is first.
     taken_digests: Mutex<VecDeque<(u64, u64)>>,
     /// See [`Self::has_halted`].
@@ -139,6 +143,17 @@ impl CheckpointMeta {
     pub fn encode(&self) -> Bytes {
         frame::encode(self)
     }
+
+    /// Like [`Self::encode`], followed by the `lineage` of the state. Release 0.3 ignores that, and drops it at its next checkpoint.
+    pub(super) fn encode_with(&self, lineage: &Lineage) -> Bytes {
+        [self.encode(), lineage.encode()].concat().into()
+    }
+
+    /// Decodes the lineage in a checkpoint's meta value, if the checkpoint has one.
+    pub(super) fn lineage_in(bytes: Option<&[u8]>) -> Lineage {
+        let decoded = bytes.and_then(|bytes| frame::decode::<Self>(bytes).ok());
+        decoded.map(|(meta, rest)| Lineage::restore(rest, meta.applied)).unwrap_or_default()
+    }
 }
 
 /// The data of a Raft snapshot.
@@ -163,15 +178,16 @@ impl StateStore {
         listener: Arc<dyn ApplyListener>,
         unflushed_limit: u64,
     ) -> io::Result<Self> {
-        let meta = match checkpoint.meta()? {
-            Some(bytes) => CheckpointMeta::decode(&bytes)?,
-            None => CheckpointMeta::default(),
-        };
+        let encoded = checkpoint.meta()?;
+        let meta = encoded.as_deref().map(CheckpointMeta::decode).transpose()?.unwrap_or_default();
         let applied_state = AppliedState { id: meta.applied, membership: meta.membership.clone() };
-        let diverged = read_divergence(&*disk)?.map(|text| Location::parse(&text, state_machine.applied()));
+        // A state whose history has forked is sound.
+        let diverged = read_divergence(&*disk)?.filter(|text| Fork::parse(text).is_none());
+        let diverged = diverged.map(|text| Location::parse(&text, state_machine.applied()));
         let comparison = diverged.map_or_else(|| Comparison::new(state_machine.effect_hash()), Comparison::diverged);
         Ok(Self {
             comparison: Mutex::new(comparison),
+            lineage: Arc::new(Mutex::new(CheckpointMeta::lineage_in(encoded.as_deref()))),
             taken_digests: Mutex::default(),
             stored_size: Mutex::new(StateSize::of(&state_machine)),
             state_machine: Mutex::new(state_machine),
@@ -342,6 +358,7 @@ impl StateStore {
         }
         let unflushed = state_machine.unflushed_bytes();
         let mut servers_changed = false;
+        let mut commands = None;
         match entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Normal(EntryBody(body)) => {
@@ -392,6 +409,7 @@ impl StateStore {
                 if state_machine.duplicates() > repeats {
                     runtime::probe(Probe::SendDeduplicated);
                 }
+                commands = Some(body);
             }
             EntryPayload::Membership(membership) => {
                 if membership.get_joint_config().len() > 1 {
@@ -410,6 +428,7 @@ impl StateStore {
             }
         }
         self.applied_state.lock().id = Some(id);
+        self.lineage.lock().record(id, commands.as_deref());
         self.listener.applied(&state_machine, id);
         if servers_changed {
             runtime::observe(|| self.describe_servers(&state_machine, id));
@@ -434,8 +453,14 @@ impl StateStore {
     ///
     /// # Errors
     /// A full disk can be retried. Any other I/O error is recorded and stops the server.
-    pub(super) async fn seal(&self, writer: SnapshotWriter, meta: &SnapshotMeta) -> io::Result<SealedSnapshot> {
-        let meta = CheckpointMeta { applied: meta.last_log_id, membership: meta.last_membership.clone() }.encode();
+    pub(super) async fn seal(
+        &self,
+        writer: SnapshotWriter,
+        meta: &SnapshotMeta,
+        lineage: &Lineage,
+    ) -> io::Result<SealedSnapshot> {
+        let meta = CheckpointMeta { applied: meta.last_log_id, membership: meta.last_membership.clone() };
+        let meta = meta.encode_with(lineage);
         let sealed = runtime::blocking(move || writer.seal(&meta)).await.map_err(io::Error::from);
         match sealed {
             Err(error) if is_full(&error) => Err(error),
@@ -569,9 +594,9 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
         state.state_machine.lock().detach_store();
         let installed = runtime::blocking(move || {
             sealed.install()?;
-            load(&checkpoint)
+            Ok((load(&checkpoint)?, CheckpointMeta::lineage_in(checkpoint.meta()?.as_deref())))
         });
-        let mut state_machine = state.failure.track(installed.await)?;
+        let (mut state_machine, lineage) = state.failure.track(installed.await)?;
         let mut current = state.state_machine.lock();
         state_machine.set_work_limits(current.work_limits());
         let mut applied_state = state.applied_state.lock();
@@ -579,6 +604,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
         *state.stored_size.lock() = StateSize::of(&state_machine);
         *current = state_machine;
         *state.comparison.lock() = Comparison::new(current.effect_hash());
+        *state.lineage.lock() = lineage;
         state.halted.store(false, Ordering::SeqCst);
         *applied_state = AppliedState { id: meta.applied, membership: meta.membership };
         drop(applied_state);

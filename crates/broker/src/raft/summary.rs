@@ -132,7 +132,7 @@ fn read(frame: &Frame) -> Result<Option<MessageSummary>, BadMessage> {
             MessageSummary::Transfer { to: *request.to_node_id() }
         }
         peer::SNAPSHOT_BEGIN => {
-            let begin: SnapshotBegin = frame::take(payload)?.0;
+            let begin: SnapshotBegin = frame::decode(payload)?.0;
             MessageSummary::Snapshot { up_to: begin.meta().last_log_id.map(|id| id.index) }
         }
         _ => return Ok(None),

@@ -4,6 +4,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod disk;
+mod forks;
 pub(crate) mod leadership;
 pub(crate) mod objects;
 pub(crate) mod scans;
@@ -27,7 +28,9 @@ use restante_storage::Wal;
 use crate::config::settings::Settings;
 use crate::error::{ExitReason, ServerError};
 use crate::metrics::Metrics;
-use crate::raft::{AddressBook, Dialer, LocalServer, Member, Raft, Signals, SnapshotGate, StateStore, TypeConfig};
+use crate::raft::{
+    AddressBook, Dialer, HistoryGuard, LocalServer, Member, Raft, Signals, SnapshotGate, StateStore, TypeConfig,
+};
 use crate::replica::clock::ClusterClock;
 use crate::replica::disk::LocalDisk;
 use crate::replica::leadership::Control;
@@ -56,6 +59,7 @@ pub(crate) struct Replica {
     pub addresses: Arc<AddressBook>,
     pub dialer: Arc<Dialer>,
     pub signals: Arc<Signals>,
+    pub history: HistoryGuard,
     pub control: Control,
     pub snapshots: Arc<SnapshotGate>,
     /// See [`NetworkFactory::overdue_purge_index`](crate::raft::NetworkFactory::overdue_purge_index).

@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use super::impairment::{Impairment, Impairments};
-use crate::release::v0_3;
+use crate::release::{v0_3, v0_4};
 use crate::types::{ReplicaId, ServerAddress};
 
 /// Why a server cannot use its leader.
@@ -121,6 +121,9 @@ pub struct StatusFrame {
     /// Compares the effect hashes of the two servers.
     #[serde(default, with = "v0_3")]
     pub hashes: HashExchange,
+    /// Compares the committed entries of the two servers.
+    #[serde(default, with = "v0_4")]
+    pub history: HistoryExchange,
 }
 
 /// A step in the comparison of two servers' effect hashes.
@@ -130,4 +133,40 @@ pub struct HashExchange {
     pub question: Option<u64>,
     /// The index that the receiver has last asked about, and the sender's hash there. `None` if the sender does not have it.
     pub answer: Option<(u64, u64)>,
+}
+
+/// A step in the comparison of two servers' committed entries.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryExchange {
+    /// The last entry that the sender has applied. `None` if there is none, and from release 0.3.
+    pub applied: Option<HistoryPoint>,
+    /// The entry that the receiver has last named, and whether the sender has it.
+    pub answer: Option<(HistoryPoint, HistoryAnswer)>,
+}
+
+/// Identifies a committed entry and all before it, even if two leaders have used the same term.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryPoint {
+    /// The entry's index.
+    pub index: u64,
+    /// Its term.
+    pub term: u64,
+    /// A hash of the first entry with commands in that term, or 0 before that entry. `None` if it is unknown.
+    pub fingerprint: Option<u32>,
+}
+
+/// Whether a server has a [`HistoryPoint`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HistoryAnswer {
+    /// It has not applied that index yet, or has forgotten its term.
+    Unknown,
+    /// It has applied the same entry.
+    Same,
+    /// It has applied a conflicting entry.
+    Differs,
+    /// It leads, and its log ends before that index.
+    BeyondLeader {
+        /// The term in which it leads.
+        term: u64,
+    },
 }

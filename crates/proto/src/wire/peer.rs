@@ -278,8 +278,8 @@ pub enum PeerRejection {
         /// The replica id that replaced it.
         by: ReplicaId,
     },
-    /// The receiver is still starting or is about to quarantine its data.
-    #[error("the peer is still starting or is about to quarantine its data")]
+    /// The receiver is still starting, is about to quarantine its data, or has stopped for a fork.
+    #[error("the peer is still starting, is about to quarantine its data, or has stopped for a fork")]
     NotReady,
     /// The sender was removed from the cluster.
     #[error(

@@ -35,7 +35,8 @@ mod bootstrap {
 mod status {
     use restante_proto::monitoring::health::Impairment::{self, *};
     use restante_proto::monitoring::health::{
-        Condition, HashExchange, LogPosition, PeerStatus, Reach, StatusFrame, Suspicion,
+        Condition, HashExchange, HistoryAnswer, HistoryExchange, HistoryPoint, LogPosition, PeerStatus, Reach,
+        StatusFrame, Suspicion,
     };
 
     use super::*;
@@ -61,12 +62,33 @@ mod status {
             let referral = Some(server("c", 8082));
             let server = server("a", 8080);
             let hashes = Default::default();
-            let frame =
-                StatusFrame { server, replica_id: 1, boot: 4, sequence: 9, status, backed_up: 297, referral, hashes };
+            let history = Default::default();
+            let frame = StatusFrame {
+                server,
+                replica_id: 1,
+                boot: 4,
+                sequence: 9,
+                status,
+                backed_up: 297,
+                referral,
+                hashes,
+                history,
+            };
             golden.frame(variant(&impairment), peer::STATUS, &frame, b"");
             if impairment == Drained {
                 let hashes = HashExchange { question: Some(298), answer: Some((296, u64::MAX)) };
                 golden.frame("hashes", peer::STATUS, &StatusFrame { hashes, ..frame.clone() }, b"");
+                let applied = Some(HistoryPoint { index: 298, term: 2, fingerprint: Some(u32::MAX) });
+                let asked = HistoryPoint { index: 310, term: 2, fingerprint: None };
+                for (name, answer) in [
+                    ("history.unknown", HistoryAnswer::Unknown),
+                    ("history.same", HistoryAnswer::Same),
+                    ("history.differs", HistoryAnswer::Differs),
+                    ("history.beyond_leader", HistoryAnswer::BeyondLeader { term: 3 }),
+                ] {
+                    let history = HistoryExchange { applied, answer: Some((asked, answer)) };
+                    golden.frame(name, peer::STATUS, &StatusFrame { history, ..frame.clone() }, b"");
+                }
                 let status = PeerStatus { sync_ms: Some(1200), ..frame.status };
                 golden.frame("sync_ms", peer::STATUS, &StatusFrame { status, ..frame }, b"");
             }

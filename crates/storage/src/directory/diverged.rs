@@ -1,6 +1,6 @@
-//! Marks a data directory whose state has diverged from that of the other servers.
+//! Marks a data directory whose state has diverged from that of the other servers, or whose history has forked.
 //!
-//! The file's existence is what counts. Its text says where the divergence began.
+//! The file's existence is what counts. Its text says which of the two it is, and where it began.
 
 use std::io;
 

@@ -8,7 +8,7 @@
 //! addresses       the server's name, port and peers at its last start; only a source of defaults
 //! restored        present if the state came from a backup
 //! secured         present if the data must not be served without authentication
-//! diverged        present if the state differs from that of a majority; the server then applies nothing
+//! diverged        present if the state differs from that of a majority, or the history has forked; the server then serves nothing
 //! admin-token     the hash of an admin token, from `restante auth recover` until it is installed
 //! log/            the write-ahead log
 //! checkpoint/     the state: the catalog `state.redb`, sorted files `<number>.sst` and message segments `<number>.msg`;

@@ -33,7 +33,8 @@ impl Broker {
             }
             is_outside
         };
-        process.node().map_or_else(is_outside, |node| node.replica.verdict().is_outranked)
+        process.forked.get().is_some()
+            || process.node().map_or_else(is_outside, |node| node.replica.verdict().is_outranked)
     }
 
     /// The extra time that a request needs because disks or links are slow. Zero in a healthy cluster.
@@ -59,10 +60,10 @@ impl Broker {
     }
 
     async fn metrics_page(&self, grants: &Grants) -> String {
-        let status = local_report(&self.0.process, StatusDetail { disk: true, digest: false }).await.status;
+        let report = local_report(&self.0.process, StatusDetail { disk: true, digest: false }).await;
         let node = self.0.process.node();
         let member = node.as_ref().map(|node| (&*node.replica, &*node.registry));
-        render_page(grants, self.metrics(), member, &status, &self.usage()).await
+        render_page(grants, self.metrics(), member, &report, &self.usage()).await
     }
 }
 
@@ -72,7 +73,7 @@ impl Caller {
     /// # Errors
     /// The caller lacks `monitor cluster`, or was revoked.
     pub fn require_monitor_cluster(&self) -> Result<(), RequestError> {
-        let node = self.broker().0.process.node();
+        let node = self.broker().0.process.node_with_users();
         self.check(node.as_ref(), Request::Monitor, true).map_err(|code| self.refuse(code))
     }
 

@@ -97,7 +97,7 @@ impl Broker {
     /// [`RequestError::Rejected`] with [`ErrorCode::Unauthenticated`], or with [`ErrorCode::NotFound`] for a namespace
     /// that does not exist. [`RequestError::Unavailable`] or [`RequestError::Busy`] if this server cannot decide now.
     pub async fn authenticate(&self, presented: Presented) -> Result<Caller, RequestError> {
-        let node = self.0.process.node();
+        let node = self.0.process.node_with_users();
         let since = applied_index(node.as_deref());
         let report = |login: Option<&Login>, namespace: NamespaceId, refusal: Option<&ErrorCode>| {
             decision::report(&presented.remote, node.as_deref(), || {
@@ -275,7 +275,7 @@ impl Caller {
         let Some(registry) = registry.filter(|_| self.is_revocable()) else { return std::future::pending().await };
         let reason = loop {
             let changed = registry.access_changed.notified();
-            let node = self.broker().0.process.node();
+            let node = self.broker().0.process.node_with_users();
             if let Err(reason) = self.standing(node.as_ref()) {
                 break reason;
             }
@@ -337,7 +337,7 @@ impl Caller {
     }
 
     fn latest(&self) -> Standing {
-        let node = self.broker().0.process.node();
+        let node = self.broker().0.process.node_with_users();
         self.standing(node.as_ref()).unwrap_or_else(|_| self.0.current.lock().standing.clone())
     }
 

@@ -9,6 +9,7 @@ use restante_proto::monitoring::cluster::{ClusterView, Health, Problem, ServerSt
 use restante_proto::monitoring::health::Impairment;
 
 use super::{Survey, row_of, statement};
+use crate::monitoring::fork::FORKED;
 use crate::monitoring::health::problem;
 
 /// Maximum number of routine problems that a headline mentions.
@@ -69,6 +70,9 @@ fn leadership(survey: &Survey, view: &ClusterView) -> Option<Problem> {
     let is_rejoining = |server: &&ServerView| server.details.as_ref().is_some_and(|details| details.role == "joining");
     let (code, message, action) = if view.leader.is_some() {
         return None;
+    } else if *voters == 0 && survey.own.problems.iter().any(|it| it.code == FORKED) {
+        let message = format!("there is no leader: {answered_by} has left the cluster, and no member answers it");
+        ("no_leader", message, "Start the other servers, or ask one of them.".to_owned())
     } else if *voters == 0 && (view.cluster.is_some() || view.servers.iter().any(is_starting)) {
         ("no_leader", "there is no leader: the servers are starting".to_owned(), "Wait.".to_owned())
     } else if *voters == 0 && view.servers.iter().any(|server| is_rejoining(&server)) {

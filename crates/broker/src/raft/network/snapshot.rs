@@ -16,7 +16,7 @@ use crate::raft::failure::StorageFailure;
 use crate::raft::format;
 use crate::raft::link::{PeerLink, transfer_time};
 use crate::raft::messages::SnapshotBegin;
-use crate::raft::state_machine::SnapshotData;
+use crate::raft::state_machine::{CheckpointMeta, SnapshotData};
 use crate::raft::types::{Snapshot, TypeConfig, Vote};
 use restante_proto::storage::records::Chunk;
 use restante_proto::wire::frame;
@@ -69,7 +69,8 @@ async fn send_snapshot(
             "cannot send a snapshot: this server's checkpoint is damaged, or its state differs from that of another server",
         ));
     };
-    link.writer.put(peer::SNAPSHOT_BEGIN, &SnapshotBegin::new(vote, snapshot.meta)).await?;
+    let lineage = CheckpointMeta::lineage_in(failure.track(reader.meta().map_err(io::Error::from))?.as_deref());
+    link.writer.put(peer::SNAPSHOT_BEGIN, &SnapshotBegin::new(vote, snapshot.meta).with_lineage(&lineage)).await?;
     runtime::probe(Probe::SnapshotSent);
     let read = |after: Option<Vec<u8>>| {
         let reader = reader.clone();
