@@ -31,10 +31,10 @@ const WRITE_BYTES: usize = 32 << 10;
 const GROWTH_BYTES: u64 = 256 << 10;
 /// A write that fails although more than this is free lacks something other than space, such as a file descriptor.
 const FULL_BYTES_MAX: u64 = 1 << 20;
-/// The ballast shrinks only once it is this many times larger than wanted, so that it does not follow every swing of a backlog.
-const SHRINK_RATIO: u64 = 4;
+/// The ballast shrinks only once it is over this many times larger than wanted, so that it does not follow every swing of a backlog.
+const SHRINK_RATIO: u64 = 2;
 
-/// The ballast of a data directory. Cheap to clone. All methods but [`Self::bytes`] block.
+/// The ballast of a data directory. Cheap to clone. All methods but [`Self::bytes`] and [`Self::is_short`] block.
 #[derive(Debug, Clone)]
 pub struct Ballast(Arc<Shared>);
 
@@ -75,6 +75,11 @@ impl Ballast {
     /// The space that the ballast holds now, in bytes.
     pub fn bytes(&self) -> u64 {
         self.0.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether the ballast holds less than it should, because the disk has no space for more.
+    pub fn is_short(&self) -> bool {
+        self.bytes() < self.0.wanted_bytes.load(Ordering::Relaxed)
     }
 
     /// Makes the ballast hold at least `bytes`, as far as the disk has space. Call it periodically, to take space that has become free.
@@ -140,7 +145,7 @@ impl Ballast {
 
     /// Takes back the space that a removed file has freed.
     fn refill(&self) {
-        if self.bytes() < self.0.wanted_bytes.load(Ordering::Relaxed)
+        if self.is_short()
             && let Some(file) = self.0.file.lock().as_deref()
         {
             self.grow(file);
@@ -342,10 +347,10 @@ mod tests {
     fn ballast_grows_into_free_space_and_shrinks_late() {
         let (disk, ballast) = full_disk();
         disk.faults(|faults| faults.capacity = Some(6 * MIB));
-        let sizes = [8 * MIB, MIB, MIB / 2].map(|bytes| {
+        let sizes = [8 * MIB, 2 * MIB, MIB].map(|bytes| {
             ballast.resize(bytes);
             ballast.bytes()
         });
-        assert_eq!(sizes, [3 * MIB, 3 * MIB, MIB / 2]);
+        assert_eq!(sizes, [3 * MIB, 3 * MIB, MIB]);
     }
 }

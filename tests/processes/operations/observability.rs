@@ -81,8 +81,8 @@ fn metrics_documentation_matches_endpoint() {
             let name = cells.next()?.trim_end_matches('`');
             Some((format!("restante_{name}"), cells.next()?.to_owned()))
         })
-        // Only a server with TLS has this series.
-        .filter(|(name, _)| name != "restante_tls_certificate_expiry_timestamp_seconds")
+        // Only a server with TLS has these series.
+        .filter(|(name, _)| !name.starts_with("restante_tls_certificate_"))
         .collect();
     if listed != declared {
         let text = metrics_page(&cluster.address(leader));

@@ -93,7 +93,8 @@ async fn backup_from_one_survivor_restores_all_acked_messages() {
     send(&operator, 0..400, &mut accepted).await;
     // Wait for a checkpoint, so that later changes exist only in the WAL.
     wait_for("a checkpoint", || {
-        let files = fs::read_dir(old.data(2).join("checkpoint")).ok()?.filter_map(|entry| entry.ok()?.metadata().ok());
+        let files = fs::read_dir(old.data(2).join("checkpoint")).ok()?.flatten();
+        let files = files.filter(|file| file.file_name() != "ballast").filter_map(|file| file.metadata().ok());
         (files.map(|file| file.len()).sum::<u64>() > 4 << 20).then_some(())
     });
     let mut consumer = operator.consume(&name("bob"), 64).await.expect("attach consumer");

@@ -337,9 +337,11 @@ impl Matrix {
             assert!(!paths.is_empty(), "{cell}: there is nothing to damage");
             paths.iter().for_each(|path| do_damage(path, kind));
             let mut files = contents(&data);
-            // A quarantine leaves these in place.
+            // A quarantine leaves these in place, and empties the ballast.
             files.retain(|path, _| {
-                !["quarantine", "lock", "addresses"].iter().any(|it| path.starts_with(data.join(it)))
+                !["quarantine", "lock", "addresses", "checkpoint/ballast"]
+                    .iter()
+                    .any(|it| path.starts_with(data.join(it)))
             });
             kept.push((files, quarantine(&data).len()));
         }

@@ -26,9 +26,9 @@ async fn fill(client: &Client, to: &str, messages: usize) {
     }
 }
 
-/// The space that the files in `directory` take.
+/// The space that the files in `directory` take, without the ballast.
 fn bytes_in(directory: &Path) -> u64 {
-    let files = std::fs::read_dir(directory).unwrap().flatten();
+    let files = std::fs::read_dir(directory).unwrap().flatten().filter(|file| file.file_name() != "ballast");
     files.filter_map(|file| file.metadata().ok()).map(|file| file.blocks() * 512).sum()
 }
 
@@ -50,8 +50,11 @@ async fn idle_server_returns_the_disk_space_of_removed_messages() {
     let log = cluster.data(0).join("log");
     wait_for("the backlog to be in the checkpoint", || (bytes_in(&checkpoint) > TOTAL_BYTES).then_some(()));
     wait_for("the WAL to be truncated", || (bytes_in(&log) < limits::SEGMENT_BYTES_DEFAULT * 7 / 2).then_some(()));
+    let ballast_bytes = || std::fs::metadata(checkpoint.join("ballast")).map_or(0, |file| file.len());
+    wait_for("the ballast to grow", || (ballast_bytes() > 16 << 20).then_some(()));
     client.deregister("bob").await.unwrap();
     wait_for("the checkpoint to shrink", || (bytes_in(&checkpoint) < TOTAL_BYTES / 10).then_some(()));
+    wait_for("the ballast to shrink", || (ballast_bytes() <= 16 << 20).then_some(()));
     let status = cluster.wait_until("one message in the segments", |status| {
         row(status, "a")["disk"]["segment_live_bytes"].as_u64() < Some(2 * PAYLOAD_BYTES as u64)
     });

@@ -31,7 +31,7 @@ const VOLUME_BYTES_MIN: u64 = 48 << 20;
 const DISK_RESERVE_BYTES_MIN: u64 = 28 << 20;
 /// Servers that are started or stopped together do so within this time. Until it has passed, their absence causes no warning.
 pub(crate) const START_GRACE: Duration = Duration::from_secs(20);
-/// The part of the ballast that is kept for checkpoints of a state that has not grown, in bytes.
+/// What the ballast holds in addition to the messages that a checkpoint may have to write, in bytes.
 pub(crate) const BALLAST_BASE_BYTES: u64 = 4 << 20;
 /// The smallest WAL segment, in bytes. An entry that does not fit gets a larger segment.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
@@ -487,8 +487,9 @@ mod tests {
             let mut settings = defaults.clone();
             settings.fit_volume(mib << 20).and_then(|()| settings.check_log()).map(|()| settings)
         };
-        assert_eq!(fitted(32 << 10).as_ref(), Ok(&defaults));
-        assert_eq!(fitted(2048).map(|it| Settings { object_store: Default::default(), ..it }).as_ref(), Ok(&defaults));
+        let large = Settings { ballast_bytes: defaults.unflushed_bytes + BALLAST_BASE_BYTES, ..defaults.clone() };
+        assert_eq!(fitted(32 << 10).as_ref(), Ok(&large));
+        assert_eq!(fitted(2048).map(|it| Settings { object_store: Default::default(), ..it }).as_ref(), Ok(&large));
         for mib in [48, 55, 64, 500, 2047] {
             let settings = fitted(mib).unwrap();
             assert!(settings.max_payload as u64 * 8 <= settings.disk_reserve_bytes);

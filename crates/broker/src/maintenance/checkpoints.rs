@@ -80,7 +80,7 @@ impl CheckpointSchedule {
         let has_shrunk = store.has_shrunk(replica.settings.checkpoint_min_bytes);
         let is_periodic = now >= self.deadline(written - self.stored.1, has_shrunk, &replica.settings)
             // Only a checkpoint frees space, in the WAL and in the message segments.
-            || (replica.wal.disk_full() && now >= self.last + FULL_DISK_INTERVAL);
+            || (replica.wal.disk_full() && now >= self.last + FULL_DISK_INTERVAL && is_worth_its_space(replica));
         let is_large =
             written - self.stored.1 >= replica.settings.checkpoint_interval_bytes || store.needs_checkpoint();
         let is_large = is_large || store.state_machine.lock().has_many_changes();
@@ -102,6 +102,13 @@ impl CheckpointSchedule {
             self.last + SMALL_CHANGES_INTERVAL
         }
     }
+}
+
+/// Whether a full disk should write a checkpoint early. One that draws on the ballast may lose that space to another program, so
+/// it must free some, or let the WAL go on.
+fn is_worth_its_space(replica: &Replica) -> bool {
+    let store = &replica.store;
+    !store.ballast.is_short() || store.has_shrunk(1) || !replica.wal.has_space_for(replica.settings.segment_bytes / 2)
 }
 
 /// Removes checkpointed entries from the WAL. Raft purges only up to the last snapshot that it knows of, so each

@@ -38,6 +38,10 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Free space that a checkpoint needs in addition to what its flush demands.
 const SPARE_BYTES: u64 = 1 << 20;
+/// Space that a checkpoint leaves in the ballast for the one after a purge, unless the state has shrunk by as much.
+const BALLAST_KEPT_BYTES: u64 = 1 << 20;
+/// Space that compaction leaves in the ballast. Another program may take what compaction frees, and a checkpoint must still fit.
+const BALLAST_WITHHELD_BYTES: u64 = BALLAST_KEPT_BYTES + 2 * SPARE_BYTES;
 /// Apply compares the unflushed changes with their limit each time that they have grown by this many bytes.
 const PACING_BYTES: u64 = 32 << 10;
 /// How fast the unflushed changes may grow beyond their limit.
@@ -79,7 +83,7 @@ impl StateStore {
     }
 
     /// Returns whether the last checkpoint was postponed for lack of space.
-    fn is_postponed(&self) -> bool {
+    pub fn is_postponed(&self) -> bool {
         self.shortage.lock().is_some()
     }
 
@@ -110,8 +114,7 @@ impl StateStore {
     /// Returns whether the state has shrunk since the checkpoint: by `bytes`, or by more than half of its message contents.
     pub fn has_shrunk(&self, bytes: u64) -> bool {
         let now = StateSize::of(&self.state_machine.lock());
-        let stored = *self.stored_size.lock();
-        stored.total.saturating_sub(now.total) >= bytes || now.contents.saturating_mul(2) < stored.contents
+        now.has_shrunk(*self.stored_size.lock(), bytes)
     }
 
     /// Accounts for an entry that added `bytes` of unflushed changes. Starts a checkpoint if they need one, and pauses
@@ -187,8 +190,8 @@ impl StateStore {
         let checkpoint = self.checkpoint.clone();
         let disk = self.disk.clone();
         let before = *self.stored_size.lock();
-        // A growing state would use up the ballast, and leave nothing for the checkpoint after a purge.
-        let kept = if size.total > before.total { self.ballast.bytes().min(BALLAST_BASE_BYTES) } else { 0 };
+        let kept =
+            if size.has_shrunk(before, BALLAST_KEPT_BYTES) { 0 } else { self.ballast.bytes().min(BALLAST_KEPT_BYTES) };
         let flushed = runtime::blocking(move || {
             let needed = Checkpoint::space_needed(&changes).saturating_add(SPARE_BYTES + kept);
             if disk.free_bytes().is_ok_and(|free| free < needed) {
@@ -254,6 +257,7 @@ impl StateStore {
         let started = runtime::now();
         let step = runtime::blocking(move || {
             store.checkpoint.set_low_on_space(store.disk.free_bytes()? < reserve.saturating_mul(2));
+            store.checkpoint.withhold_from_compaction(store.ballast.bytes().min(BALLAST_WITHHELD_BYTES));
             if store.checkpoint.compact()? {
                 return Ok(Compaction::MoreDue);
             }
@@ -308,6 +312,11 @@ pub(super) struct StateSize {
 impl StateSize {
     pub fn of(state: &StateMachine) -> Self {
         Self { total: state.stored_bytes(), contents: state.stored_bytes() - state.index_bytes() }
+    }
+
+    /// Whether this is smaller than `before`: by `bytes`, or by more than half of the message contents.
+    fn has_shrunk(self, before: Self, bytes: u64) -> bool {
+        before.total.saturating_sub(self.total) >= bytes || self.contents.saturating_mul(2) < before.contents
     }
 }
 
@@ -406,30 +415,24 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn base_of_the_ballast_is_kept_for_a_state_that_shrinks() {
+    async fn last_of_the_ballast_is_kept_for_a_state_that_shrinks() {
         let faulty = FaultDisk::new();
         let ballast = Ballast::empty(Arc::new(faulty.clone()));
         let store = Arc::new(open_store(&ballast.extended_disk(), u64::MAX).with_ballast(ballast.clone()));
-        register(&store, 1).await;
+        apply(&store, 1, &samples::register(1, "bob", "a"), b"").await;
+        apply(&store, 2, &samples::open_producer(2, "bob"), b"").await;
+        apply(&store, 3, &send_to_bob(1), &vec![0; 1 << 20]).await;
         store.checkpoint().await.unwrap();
-        ballast.resize(BALLAST_BASE_BYTES);
+        ballast.resize(BALLAST_WITHHELD_BYTES);
         let used: usize = faulty.files().values().map(Vec::len).sum();
         faulty.faults(|faults| faults.capacity = Some(used as u64));
-        register(&store, 2).await;
+        register(&store, 4).await;
         store.checkpoint().await.unwrap();
-        assert_eq!(store.stored(), 1, "the state has grown");
-        for index in [1, 2] {
-            apply(
-                &store,
-                index + 2,
-                &samples::deregister(u128::from(index) + 100, &format!("client-{index}"), None),
-                b"",
-            )
-            .await;
-        }
+        assert_eq!(store.stored(), 3);
+        apply(&store, 5, &samples::deregister(5, "bob", None), b"").await;
         runtime::sleep(RETRY_INTERVAL).await;
         store.checkpoint().await.unwrap();
-        assert_eq!(store.stored(), 4);
+        assert_eq!(store.stored(), 5);
     }
 
     #[tokio::test]

@@ -93,7 +93,7 @@ impl Checkpoint {
         if tree.levels.is_empty() {
             return Ok(false);
         }
-        let free = inner.disk.free_bytes()?;
+        let free = inner.free_for_compaction()?;
         let skipped = &inner.blocks.skipped[kind as usize];
         let policy = Policy {
             kind,
@@ -148,7 +148,7 @@ impl Checkpoint {
             return Ok(false);
         }
         let commit = version.inventory.commit;
-        let free = inner.disk.free_bytes()?;
+        let free = inner.free_for_compaction()?;
         // Running out of space can force a verification of the whole catalog file, so do not repeat a hopeless step.
         if compaction.out_of_space.is_some_and(|before| commit == before.0 && free <= before.1) {
             return Ok(false);
@@ -196,7 +196,7 @@ impl Checkpoint {
             return Ok(false);
         }
         // The rewrite frees space on a nearly full disk, so its new file must not use up what is left.
-        let free = inner.disk.free_bytes()?;
+        let free = inner.free_for_compaction()?;
         if records > free / REWRITE_RATIO
             || compaction.rewrite.is_some_and(|last| !last.is_outdated(file, records, free))
         {
@@ -225,6 +225,11 @@ impl Checkpoint {
 }
 
 impl Inner {
+    /// The free space that compaction may use, in bytes.
+    fn free_for_compaction(&self) -> Result<u64, StorageError> {
+        Ok(self.disk.free_bytes()?.saturating_sub(self.withheld_bytes.load(Ordering::Relaxed)))
+    }
+
     /// Commits `tree` after `write` has changed it. Returns `false` if the disk was too full.
     fn commit_tree(
         &self,

@@ -177,6 +177,8 @@ struct Inner {
     next_temporary: AtomicU64,
     /// See [`Checkpoint::set_low_on_space`].
     low_on_space: AtomicBool,
+    /// See [`Checkpoint::withhold_from_compaction`].
+    withheld_bytes: AtomicU64,
 }
 
 impl Checkpoint {
@@ -244,6 +246,7 @@ impl Checkpoint {
             blocks,
             next_temporary: AtomicU64::new(temporaries + 1),
             low_on_space: AtomicBool::new(false),
+            withheld_bytes: AtomicU64::new(0),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -363,6 +366,11 @@ impl Checkpoint {
     /// much space from being freed, and [`Self::compact`] frees smaller shares of dead space.
     pub fn set_low_on_space(&self, is_low: bool) {
         self.inner.low_on_space.store(is_low, Ordering::Relaxed);
+    }
+
+    /// Sets how many bytes of the free space compaction leaves to flushes.
+    pub fn withhold_from_compaction(&self, bytes: u64) {
+        self.inner.withheld_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Starts receiving a snapshot into new files, removing any left by an earlier writer.

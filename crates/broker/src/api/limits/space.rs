@@ -236,16 +236,22 @@ impl RequestSession {
     pub(in crate::api) fn admit_on_full_disk(&self, command: &Command<'_>, bytes: usize) -> bool {
         let capacity = (self.node.replica.settings.disk_reserve_bytes / ALLOWANCE_DIVISOR)
             .clamp(ALLOWANCE_BYTES_MIN, ALLOWANCE_BYTES_MAX);
-        let is_admitted = self.has_space_for_results(command)
-            && self.broker().0.disk_allowance.try_charge(
-                self.author().account(),
-                self.net_effect(command, bytes),
-                capacity,
-            );
+        let effect = self.net_effect(command, bytes);
+        let is_admitted = self.has_log_space(command, effect)
+            && self.broker().0.disk_allowance.try_charge(self.author().account(), effect, capacity);
         if !is_admitted {
             self.metrics().hit(Limit::Disk);
         }
         is_admitted
+    }
+
+    /// Whether the WAL of a full disk has space for a command. While no checkpoint fits, the WAL cannot be truncated, so its
+    /// last quarter of a segment is for the commands that free space.
+    fn has_log_space(&self, command: &Command<'_>, effect: NetEffect) -> bool {
+        let replica = &self.node.replica;
+        let is_running_out =
+            || replica.store.is_postponed() && !replica.wal.has_space_for(replica.settings.segment_bytes / 4);
+        self.has_space_for_results(command) && (effect == NetEffect::Frees || !is_running_out())
     }
 
     /// The results of an ack-and-send take space in the WAL and in memory until a checkpoint frees the acked message.
@@ -261,7 +267,9 @@ impl RequestSession {
     pub(in crate::api) fn may_skip_backpressure(&self, command: &Command<'_>, bytes: usize) -> bool {
         (bytes <= limits::FRAME_SMALL_BYTES || command.first_send().is_none())
             && match self.net_effect(command, bytes) {
-                NetEffect::Frees | NetEffect::Neutral => !self.lacks_space() || self.has_space_for_results(command),
+                effect @ (NetEffect::Frees | NetEffect::Neutral) => {
+                    !self.lacks_space() || self.has_log_space(command, effect)
+                }
                 // On a full disk, these take the path that charges them.
                 NetEffect::Adds(_) => is_releasing(command) && !self.lacks_space(),
                 NetEffect::AddsWill(_, bytes) => bytes <= WILL_BYTES_PER_CLIENT && !self.lacks_space(),
