@@ -62,6 +62,7 @@ fn single_server_starts_and_stops_quietly() {
 #[test]
 fn local_cluster_restarts_and_stops_quietly() {
     let mut local = ClusterProcess::start();
+    wait_for("all servers to serve", || (local.process.log().matches("began serving").count() == 3).then_some(()));
     local.restart().ok();
     local.process.stop();
     local.wait_until_servers_exit();

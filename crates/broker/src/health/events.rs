@@ -148,6 +148,7 @@ impl EventRecorder {
         let name = &replica.me.name;
         runtime::probe(Probe::ServiceResumed);
         self.routine.end(&Condition::NotServing);
+        self.routine.has_served = true;
         let message = match self.stopped_at.take() {
             Some(since) => format!("{name} resumed serving clients after {}", elapsed_since(since)),
             None => format!("{name} began serving clients"),
@@ -178,10 +179,12 @@ struct Leadership {
 }
 
 impl Leadership {
-    /// Whether the last leader's term ends as planned: that server or this one stops, or too many others do.
+    /// Whether the last leader's term ends as planned: that server or this one stops, too many others do, or this one is starting.
     fn is_ending(&self, replica: &Replica, verdict: &Verdict, routine: &Routine) -> bool {
         let has_stopped = |id| replica.signals.peers.lock().get(&id).is_some_and(PeerSignals::has_announced_stop);
-        self.last_replica.is_some_and(has_stopped) || routine.grace_of_cluster(replica, verdict).is_some()
+        self.last_replica.is_some_and(has_stopped)
+            || routine.is_starting()
+            || routine.grace_of_cluster(replica, verdict).is_some()
     }
 
     fn check(&mut self, replica: &Replica, before: &Verdict, verdict: &Verdict, routine: &Routine) {

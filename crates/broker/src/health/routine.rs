@@ -41,17 +41,24 @@ pub(super) struct Onset {
 #[derive(Debug)]
 pub(super) struct Routine {
     started_at: Instant,
+    /// Whether this server has served clients since its start.
+    pub has_served: bool,
     /// The events that were recorded as routine, each with its time and its grace period.
     excused: BTreeMap<Condition, (Onset, Instant, Duration)>,
 }
 
 impl Default for Routine {
     fn default() -> Self {
-        Self { started_at: runtime::now(), excused: BTreeMap::new() }
+        Self { started_at: runtime::now(), has_served: false, excused: BTreeMap::new() }
     }
 }
 
 impl Routine {
+    /// Whether this server is still starting. Servers that start together may need several elections.
+    pub fn is_starting(&self) -> bool {
+        !self.has_served && runtime::now() < self.started_at + START_GRACE
+    }
+
     /// How long the replica `id` may be away from now on without a warning. `None` if nothing explains its absence.
     pub fn grace_of_peer(&self, replica: &Replica, id: ReplicaId) -> Option<Duration> {
         let peers = replica.signals.peers.lock();
