@@ -1,7 +1,7 @@
 //! Reconciles Raft membership with the replicated server list.
 //!
 //! The leader adds each new replica as a learner, removes the learners that are retired, and changes the voters as
-//! [`Group`] decides. A non-voter stays a learner. The leader makes one change at a time, by joint consensus. Each step
+//! [`Group`] decides. A non-voter stays a learner. The leader makes one change at a time. Each step
 //! is derived from the current state alone, so a new leader continues where the old one stopped.
 
 use std::collections::{BTreeMap, BTreeSet};

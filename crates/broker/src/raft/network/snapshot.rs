@@ -43,17 +43,24 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let sending = send_snapshot(&mut link, vote, snapshot, self.shared.failure.clone(), self.shared.chunk_bytes);
         futures::pin_mut!(sending, cancel);
-        match futures::future::select(sending, cancel).await {
-            futures::future::Either::Left((sent, _)) => {
-                let vote = sent.map_err(|e| network(&e))?;
-                tracing::info!("sent {} a snapshot up to entry {index}", self.member.name);
-                Ok(SnapshotResponse::new(vote))
-            }
-            futures::future::Either::Right((closed, _)) => {
-                runtime::probe(Probe::SnapshotCancelled);
-                Err(closed.into())
-            }
-        }
+        let unfinished = UnfinishedTransfer;
+        let sent = match futures::future::select(sending, cancel).await {
+            futures::future::Either::Left((sent, _)) => sent,
+            futures::future::Either::Right((closed, _)) => return Err(closed.into()),
+        };
+        std::mem::forget(unfinished);
+        let vote = sent.map_err(|e| network(&e))?;
+        tracing::info!("sent {} a snapshot up to entry {index}", self.member.name);
+        Ok(SnapshotResponse::new(vote))
+    }
+}
+
+/// Marks a cancelled transfer when it is dropped, because openraft may drop the future instead of resolving `cancel`.
+struct UnfinishedTransfer;
+
+impl Drop for UnfinishedTransfer {
+    fn drop(&mut self) {
+        runtime::probe(Probe::SnapshotCancelled);
     }
 }
 
