@@ -1,7 +1,7 @@
 //! Fuzzes the decoders of the peer protocol. Raft messages are decoded through `summarize`.
 
 use bytes::{Bytes, BytesMut};
-use restante_broker::raft::{CheckpointMeta, Membership, Vote, summarize};
+use restante_broker::raft::{CheckpointMeta, Encoded, Membership, Vote, summarize};
 use restante_proto::limits;
 use restante_proto::monitoring::health::StatusFrame;
 use restante_proto::storage::batch::{decode_entry, encode_entry_with, take_batch};
@@ -24,8 +24,8 @@ pub fn peer(data: &[u8]) {
             peer::LEADER_REPLY => assert_round_trip::<LeaderReply>(&frame.payload),
             peer::STATUS => assert_round_trip::<StatusFrame>(&frame.payload),
             peer::FORWARD => batch(frame.payload),
-            peer::VOTE | peer::PRE_VOTE | peer::VOTE_REPLY => assert_round_trip::<Vote>(&frame.payload),
-            peer::APPEND => assert_round_trip::<Membership>(&frame.payload),
+            peer::VOTE | peer::PRE_VOTE | peer::VOTE_REPLY => assert_round_trip::<Encoded<Vote>>(&frame.payload),
+            peer::APPEND => assert_round_trip::<Encoded<Membership>>(&frame.payload),
             peer::SNAPSHOT_BEGIN => assert_round_trip::<CheckpointMeta>(&frame.payload),
             _ => {}
         }

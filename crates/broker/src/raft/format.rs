@@ -35,7 +35,7 @@ pub trait Encodable: Sized {
 }
 
 /// Serializes and deserializes a value in its [`Encodable::Format`].
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent, bound = "")]
 pub struct Encoded<T: Encodable>(#[serde(with = "self")] pub T);
 

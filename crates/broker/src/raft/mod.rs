@@ -37,6 +37,7 @@ pub use dialer::{DialError, Dialer, PooledLink, Standby};
 pub use divergence::{Comparison, Finding, Location};
 pub use failure::{FailureCause, StorageFailure};
 pub use fork::{Fork, HistoryGuard, LocalLog, RaftLog};
+pub use format::{Encodable, Encoded};
 pub use identity::LocalServer;
 pub use lineage::Lineage;
 pub use log_store::LogStore;
