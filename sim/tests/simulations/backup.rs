@@ -330,10 +330,11 @@ fn backup_under_load_restores_without_loss_or_duplicates() {
 
 #[test]
 fn backup_and_restore_survive_power_loss() {
+    // A download that starts again at 4.5 s takes until about 12 s. The later faults are meant for the restored cluster.
     let is_interrupted = |seed| {
         let plan = format!(
-            "seed {seed}\n{QUIET}\nat 3s for 1s crash a\nat 4.5s for 500ms bounce b\nat 8s for 1s crash d\n\
-             at 9.5s for 1s crash e\nat 11s for 500ms power-cut"
+            "seed {seed}\n{QUIET}\nat 3s for 1s crash a\nat 4.5s for 500ms bounce b\nat 13s for 1s crash d\n\
+             at 14.5s for 1s crash e\nat 16s for 500ms power-cut"
         );
         passes(&plan).attempts > 1
     };

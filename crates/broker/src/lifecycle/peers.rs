@@ -105,6 +105,7 @@ async fn serve_streams(process: &Process, hello: &Hello, mut link: PeerLink) -> 
             return served;
         }
         runtime::timeout(PEER_IDLE_TIMEOUT, link.end_stream()).await??;
+        runtime::probe(runtime::Probe::PeerLinkKept);
     }
 }
 

@@ -2,11 +2,12 @@
 //! majority of the voters is caught up, and a majority is up and is not quarantining its own data.
 //!
 //! The server asks its peers after it has found the damage. A peer that it counts must therefore have accepted a
-//! connection since then, and must have nearly all entries that the server had applied by then.
+//! connection or completed a stream on an open one since then, and must have nearly all entries that the server had applied
+//! by then.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use restante_runtime::Event;
+use restante_runtime::{Event, Probe};
 
 use crate::checkers::consensus::raft::RaftChecker;
 
@@ -22,7 +23,7 @@ pub(crate) struct QuarantineChecker {
 struct Damage {
     /// The last index that the replica had applied when it found the damage.
     applied: u64,
-    /// The replicas that have accepted a connection since then.
+    /// The replicas that have accepted a connection or completed a stream since then.
     up: BTreeSet<u64>,
 }
 
@@ -41,7 +42,7 @@ impl QuarantineChecker {
             Event::DamageFound { .. } => {
                 self.damaged.insert(id, Damage { applied: raft.applied_by(id), up: BTreeSet::new() });
             }
-            Event::ConnectionAccepted { .. } if !self.gone.contains(&id) => {
+            Event::ConnectionAccepted { .. } | Event::Probe(Probe::PeerLinkKept) if !self.gone.contains(&id) => {
                 for damage in self.damaged.values_mut() {
                     damage.up.insert(id);
                 }
