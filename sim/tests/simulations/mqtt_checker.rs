@@ -8,7 +8,7 @@ use restante_sim::plan::Plan;
 use restante_sim::run::run;
 use restante_sim::trace::TraceOutput;
 
-const PLAN: &str = "seed 1\nservers a\nclients 2\nprotocols mqtt5\nfeatures wills last-values groups churn expiry\n\
+const PLAN: &str = "seed 2\nservers a\nclients 2\nprotocols mqtt5\nfeatures wills last-values groups churn expiry\n\
                     operations 150\nduration 5s\ntick 5ms";
 
 type Corruption = Box<dyn Fn(&mut Observation)>;
