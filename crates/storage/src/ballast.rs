@@ -152,8 +152,8 @@ impl Ballast {
         }
     }
 
-    /// Calls `write`, which needs about `bytes` of space and can be repeated, until it does not fail for lack of space or the
-    /// ballast is used up.
+    /// Calls `write`, which must be idempotent and needs about `bytes` of space. If the disk is full, shrinks the ballast file and
+    /// retries, until the write succeeds or the ballast is used up.
     fn retry<T>(&self, bytes: u64, write: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let mut result = write();
         if !result.as_ref().is_err_and(is_full) || self.bytes() == 0 {

@@ -1,4 +1,4 @@
-//! Records which leader has written each part of the applied log, also after its entries are gone.
+//! Records the term of each range of the applied log, and keeps that after the entries have been purged.
 //!
 //! Raft assumes that a term and an index identify an entry and all before it. A data directory that was rolled back breaks that:
 //! its server may help to elect a leader without some committed entries, even in a term that already had one. So each term is also

@@ -397,7 +397,7 @@ async fn receive_and_install(
     let (free_bytes, _receiving) = unless_superseded(ready, superseded.as_mut()).await?;
     runtime::observe(|| Event::SnapshotReceiving { index: meta.last_log_id.map_or(0, |id| id.index) });
     let received = receive_snapshot(store, reader, &progress, &meta, lineage, superseded).await;
-    // A status may have shown a conflict meanwhile.
+    // Check again: during the transfer, the status exchange may have shown that the sender's history has forked from ours.
     let sealed = match received.and_then(|sealed| check_history().map(|()| sealed)) {
         Err(error) if is_full(&error) => {
             store.give_up_receiving(free_bytes).await;
