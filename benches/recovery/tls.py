@@ -3,9 +3,9 @@
 
     benches/recovery/tls.py [ROUNDS [BUSY_LOOPS]]        (default: 11 rounds beside 8 busy loops)
 
-Two clusters of five servers run side by side. Each round transfers the leadership, and then kills the leader, in one cluster
-after the other, and the order alternates. Meanwhile each server gets 20 sends a second on an HTTP connection that stays open.
-The pause is the longest time without a publish ack from any server. Needs only Python 3.
+Two clusters of five servers run side by side. Each round transfers the leadership, and then kills the leader, in one
+cluster after the other, and the order alternates. Meanwhile each server gets 20 sends a second on an HTTP connection
+that stays open. The pause is the longest time without a publish ack from any server. Needs only Python 3.
 """
 
 import contextlib

@@ -208,6 +208,9 @@ tests:
         exp_samples:
           - { labels: '{job="restante", instance="a", role="server", severity="warning"}', value: 1 }
       - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteCertificateExpired", alertstate="firing"})
+        eval_time: 57m
+        exp_samples: []
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteCertificateExpired", alertstate="firing"})
         eval_time: 61m
         exp_samples:
           - { labels: '{job="restante", instance="a", role="server", severity="critical"}', value: 1 }
