@@ -277,8 +277,6 @@ probes! {
     LeaderRequestDialFailed,
     /// Raft did not answer the controller in time, because it waits for the disk.
     RaftBlocked,
-    /// A follower answered a heartbeat without waiting for its slow disk.
-    HeartbeatOvertookWrite,
     /// A server wrote to its idle WAL to learn whether the disk is still slow.
     SlowDiskProbed,
     /// A timeout was extended, because disks or links are slow.

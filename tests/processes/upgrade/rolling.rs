@@ -131,6 +131,9 @@ async fn upgrade_and_roll_back(first: &Build, old: &Build) {
         restart(&mut cluster, index, new, &load);
         features.exercise(&cluster);
     }
+    eprintln!("== each build wins an election with the other's vote");
+    elect(&mut cluster, (0, new), 1, 2, &load);
+    elect(&mut cluster, (0, new), 2, 1, &load);
     eprintln!("== a snapshot goes from the new build to the old one, and another back");
     transfer_snapshot(&mut cluster, &client, (0, 2), old, &load).await;
     features.exercise(&cluster);
@@ -274,6 +277,20 @@ fn wait_until_caught_up(cluster: &Cluster, index: usize) {
     cluster.wait_until("a server to catch up", |status| {
         row(status, &name)["ready"] == true && applied(status, &name) >= target
     });
+}
+
+/// Makes the server `killed` the leader and kills it, so that `winner` needs the vote of `voter`. Then restarts it from `build`.
+fn elect(cluster: &mut Cluster, (killed, build): (usize, &Build), winner: usize, voter: usize, load: &Load) {
+    retry(cluster, &["server", "transfer", &cluster.name(killed)]);
+    // A drained server votes, but leads only if no other one can.
+    retry(cluster, &["server", "drain", &cluster.name(voter)]);
+    load.wait_for_progress();
+    cluster.kill(killed);
+    wait_for("the election", || (cluster.wait_for_leader() == winner).then_some(()));
+    load.wait_for_progress();
+    build.start(cluster, killed);
+    retry(cluster, &["server", "undrain", &cluster.name(voter)]);
+    wait_until_caught_up(cluster, killed);
 }
 
 /// Kills the server `to`, and keeps it down until the others have written checkpoints and truncated the entries that it

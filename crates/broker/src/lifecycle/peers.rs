@@ -23,7 +23,7 @@ use crate::lifecycle::survey::full_report;
 use crate::metrics::event_log::elapsed_since;
 use crate::monitoring::history::answer_history_request;
 use crate::raft::link::{FrameReader, FrameWriter, HANDSHAKE_TIMEOUT, PeerLink, decode_payload};
-use crate::raft::{AdmissionChecks, LogStore, serve_raft, serve_snapshot};
+use crate::raft::{AdmissionChecks, serve_raft, serve_snapshot};
 use crate::replica::Replica;
 use crate::replication::proposer::{PEER_IDLE_TIMEOUT, serve_forward};
 use crate::replication::read_index::serve_read_index;
@@ -123,10 +123,9 @@ async fn serve_stream(node: &Node, hello: &Hello, link: &mut PeerLink) -> io::Re
                     verdict.term() == term && verdict.suspicion().is_some()
                 },
                 is_member: || replica.check_hello(hello).is_none(),
-                vote_on_slow_disk: || {
+                has_slow_disk: || {
                     let verdict = replica.verdict();
-                    let is_slow = !verdict.sync_time().is_zero() && !verdict.has(Impairment::DiskStalled);
-                    is_slow.then(|| LogStore::durable_vote(&replica.wal))?
+                    !verdict.sync_time().is_zero() && !verdict.has(Impairment::DiskStalled)
                 },
             };
             let clock = replica.clock.local.clone();

@@ -54,8 +54,8 @@ pub struct AdmissionChecks<'a, R, F, M, S> {
     pub suspects_leader: F,
     /// Returns whether the peer is still a member. If not, it is disconnected and learns why in its next handshake.
     pub is_member: M,
-    /// Returns this server's durable vote if its disk is slow but not stalled, and otherwise `None`.
-    pub vote_on_slow_disk: S,
+    /// Returns whether this server's disk is slow but not stalled.
+    pub has_slow_disk: S,
 }
 
 /// Orders the snapshots that a server receives.
@@ -85,7 +85,7 @@ pub async fn serve_raft(
         impl Fn(usize, bool) -> bool + Send,
         impl Fn(u64) -> bool + Send + Sync,
         impl Fn() -> bool + Send,
-        impl Fn() -> Option<Vote> + Send,
+        impl Fn() -> bool + Send,
     >,
 ) -> io::Result<()> {
     let PeerLink { reader, writer, .. } = link;
@@ -96,39 +96,21 @@ pub async fn serve_raft(
     // A request waiting for pipeline capacity. Reading pauses meanwhile, but replies continue, since they free that
     // capacity.
     let mut next: Option<AppendEntriesRequest<TypeConfig>> = None;
-    // For each unanswered request: its size, whether the leader expects a reply, and its term.
-    let mut awaited: VecDeque<(usize, bool, u64)> = VecDeque::new();
+    // For each unanswered request: its size, and whether the leader expects a reply.
+    let mut awaited: VecDeque<(usize, bool)> = VecDeque::new();
     // Total size of unanswered requests. Reading pauses at the limit, which bounds memory when the disk is slow.
     let mut in_flight_bytes = 0;
     // A request that has not passed the space check yet, with its future entry in `awaited`.
     let mut unadmitted: Option<(AppendEntriesRequest<TypeConfig>, usize, bool)> = None;
-    // The commit index in the previous request.
-    let mut committed = None;
     // The leader's vote in the previous append.
     let mut leader = None;
     loop {
-        if let Some((request, bytes, mut is_awaited)) = unadmitted.take() {
-            let has_news = std::mem::replace(&mut committed, request.leader_commit) != request.leader_commit;
-            // openraft answers a heartbeat only after all earlier writes. On slow disks, the leader would lose its lease
-            // and could confirm no reads.
-            if is_awaited
-                && request.entries.is_empty()
-                && (checks.vote_on_slow_disk)().is_some_and(|vote| repeats_ack(signals, vote, &request))
-                && !awaited.iter().any(|(_, is_awaited, _)| *is_awaited)
-            {
-                runtime::probe(Probe::HeartbeatOvertookWrite);
-                messages::put_append_reply(&mut out, &Ok(request.prev_log_id), clock.read());
-                writer.send(&mut out).await?;
-                is_awaited = false;
-                if awaited.len() >= if has_news { PIPELINE_DEPTH } else { 1 } {
-                    continue;
-                }
-            }
+        if let Some((request, bytes, is_awaited)) = unadmitted.take() {
             // The WAL may or may not already count earlier in-flight requests, so the check is exact only when there
             // are none. Rejecting only then also leaves no reply unsent.
             let is_alone = in_flight_bytes == 0;
             if request.entries.is_empty() || (checks.has_space)(in_flight_bytes + bytes, is_alone) {
-                awaited.push_back((bytes, is_awaited, request.vote.leader_id.term));
+                awaited.push_back((bytes, is_awaited));
                 in_flight_bytes += bytes;
                 next = Some(request);
             } else if is_alone {
@@ -143,13 +125,11 @@ pub async fn serve_raft(
             biased;
             reply = replies.next() => {
                 let Some(reply) = reply else { return Ok(()) };
-                let (bytes, is_awaited, term) = awaited.pop_front().unwrap_or((0, true, 0));
+                let (bytes, is_awaited) = awaited.pop_front().unwrap_or((0, true));
                 in_flight_bytes -= bytes;
                 let reply = reply.map_err(io::Error::other)?;
-                match reply {
-                    Ok(_) if !is_awaited => continue,
-                    Ok(id) => signals.update_leader(term, |leader| leader.acked = leader.acked.max(id.map(|id| id.index))),
-                    Err(_) => {}
+                if reply.is_ok() && !is_awaited {
+                    continue;
                 }
                 messages::put_append_reply(&mut out, &reply, clock.read());
                 writer.send(&mut out).await?;
@@ -190,7 +170,7 @@ pub async fn serve_raft(
                     }
                     peer::PRE_VOTE => {
                         let request = decode_payload(&frame.payload)?;
-                        let votes_ahead = writer.reader == Release::V0_2 && (checks.vote_on_slow_disk)().is_some();
+                        let votes_ahead = writer.reader == Release::V0_2 && (checks.has_slow_disk)();
                         let response = pre_vote(&raft, signals, &checks.suspects_leader, request, votes_ahead);
                         let response = unless_disconnected(response, reader).await?;
                         let Some(response) = response else { return Ok(()) };
@@ -207,13 +187,6 @@ pub async fn serve_raft(
             }
         }
     }
-}
-
-/// Whether an ack of `heartbeat` needs no write: this server has voted in no later term, and has already acked the entry
-/// that the heartbeat names to the same leader.
-fn repeats_ack(signals: &Signals, durable_vote: Vote, heartbeat: &AppendEntriesRequest<TypeConfig>) -> bool {
-    let term = heartbeat.vote.leader_id.term;
-    durable_vote.leader_id.term == term && heartbeat.prev_log_id.map(|id| id.index) <= signals.leader(term).acked
 }
 
 fn record_append(signals: &Signals, request: &AppendEntriesRequest<TypeConfig>) {

@@ -29,8 +29,6 @@ pub struct LeaderSignals {
     pub heard_at: Option<Instant>,
     /// The highest commit index in its appends.
     pub committed: u64,
-    /// The index of the last entry that this process has acked to it.
-    pub acked: Option<u64>,
     /// The bytes that have arrived of an incomplete append or snapshot.
     pub partial_bytes: u64,
     /// Whether its snapshot is waiting for the local disk.
