@@ -16,8 +16,7 @@ use crate::common::values::{self, ClusterList, Servers};
 /// Writes one CA for servers and one for clients, a folder for each server, admin.toml with the first admin token, and
 /// metrics.token for Prometheus. It starts nothing, and never overwrites a file.
 ///
-/// Each server's folder has a data directory that is prepared for its first start. If you change `data` in a config file,
-/// or mount a volume there, run `restante prepare` once.
+/// Each server's folder is prepared for its first start. If you change `data` in a config file, run `restante prepare` once.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:

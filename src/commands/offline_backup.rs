@@ -103,7 +103,7 @@ impl Saved {
         } else {
             "not a majority: accepted messages that only the other replicas stored are missing.\nIf \
                  another server's data is readable, run this again with an additional --from and a new \
-                 FILE.\n"
+                 FILE.\nDo not do that to rescue a forked history, which only one directory has.\n"
         });
         text
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use restante_proto::Name;
 use restante_runtime::RealDisk;
-use restante_storage::{Addresses, Intent, OpenError, Preparation};
+use restante_storage::{Addresses, Intent, OpenError, PREPARED_FILE, Preparation};
 
 use crate::commands::serve::location::DEFAULT_DATA;
 use crate::common::failure::{Exit, Failure};
@@ -50,7 +50,15 @@ impl Prepare {
         }
         let intent = if self.new_cluster { Intent::NewCluster } else { Intent::NewDisk };
         files::prepare_data(&self.data, &Preparation { server: server.clone(), intent })?;
-        output::print(&format!("Prepared {data} for the server {server}.\n"))
+        let mut text = format!("Prepared {data} for the server {server}.\n");
+        // A mark under a mount point would later pass a missing volume for a new disk.
+        if files::mount_point_of(&self.data).is_some_and(|it| it == Path::new("/")) {
+            text.push_str(&format!(
+                "It is on the root file system. If it belongs on a volume, delete {data}/{PREPARED_FILE}, mount the volume, \
+                 and run this again.\n"
+            ));
+        }
+        output::print(&text)
     }
 }
 
@@ -70,9 +78,7 @@ fn is_empty(disk: &RealDisk) -> Result<bool, Failure> {
 ///
 /// `configured` is the directory in the config file, which `--data` may have overridden.
 pub fn open_prepared(data: &Path, name: &Name, configured: Option<&Path>) -> Result<RealDisk, Failure> {
-    if let Some(configured) = configured.filter(|configured| *configured != data) {
-        move_first_start(configured, data, name)?;
-    }
+    use_first_start(configured.unwrap_or(data), data, name)?;
     let refuse = |reason: String| {
         let data = data.display();
         Failure::new(Exit::DirectoryInUse, format!("the data directory {data} {reason}")).hint(format!(
@@ -82,7 +88,7 @@ pub fn open_prepared(data: &Path, name: &Name, configured: Option<&Path>) -> Res
     };
     let disk = match RealDisk::existing(data) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(refuse("does not exist, and so is not prepared".to_owned()));
+            return Err(refuse("does not exist".to_owned()));
         }
         opened => opened.map_err(failed)?,
     };
@@ -98,21 +104,16 @@ pub fn open_prepared(data: &Path, name: &Name, configured: Option<&Path>) -> Res
     }
 }
 
-/// Moves the mark that `restante init` has left in the directory `from` to the one with which the server first starts.
+/// Marks the directory `data` if this is the first start of a folder from `restante init` or `restante cert issue server`, whose
+/// config file names the directory `configured`.
 ///
-/// The mark is used up even if `to` has data, or it would later pass an empty mount point. One that cannot be removed
-/// does not count.
-fn move_first_start(from: &Path, to: &Path, name: &Name) -> Result<(), Failure> {
-    let first_start = Preparation { server: name.clone(), intent: Intent::FirstStart };
-    let Ok(source) = RealDisk::existing(from) else { return Ok(()) };
-    if Preparation::read(&source).ok().flatten().as_ref() != Some(&first_start) {
-        return Ok(());
-    }
-    let target = RealDisk::new(to).map_err(failed)?;
-    let is_empty = is_empty(&target)?;
-    // Both paths may lead to the same directory, so the target's mark is read after the removal.
-    if Preparation::remove(&source).is_ok() && is_empty && Preparation::read(&target).map_err(failed)?.is_none() {
-        files::prepare_data(to, &first_start)?;
+/// The folder's preparation is used up even if `data` needs none, or it would later pass an empty mount point.
+fn use_first_start(configured: &Path, data: &Path, name: &Name) -> Result<(), Failure> {
+    let Some(preparation) = files::take_first_start(configured, name) else { return Ok(()) };
+    files::create_for_data(data)?;
+    let disk = RealDisk::existing(data).map_err(failed)?;
+    if is_empty(&disk)? && Preparation::read(&disk).map_err(failed)?.is_none() {
+        files::prepare_data(data, &preparation)?;
     }
     Ok(())
 }

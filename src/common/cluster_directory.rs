@@ -6,7 +6,7 @@
 //! server-ca.pem, client-ca.pem   the trusted CA certificates: two of a kind while that CA is being replaced
 //! ca-keys/                       the CAs that sign new certificates, with their private keys
 //! servers.toml                   each server's address and other names
-//! servers/NAME/                  everything that one server needs, with a prepared data directory
+//! servers/NAME/                  everything that one server needs, prepared for its first start
 //! clients/                       client certificates and their keys
 //! ```
 
@@ -191,7 +191,7 @@ impl ClusterDirectory {
     }
 
     fn prepare_data(&self, name: &Name, intent: Intent) -> Result<(), Failure> {
-        files::prepare_data(&self.server_folder(name).join(DATA), &Preparation { server: name.clone(), intent })
+        files::prepare_first_start(&self.server_folder(name).join(DATA), &Preparation { server: name.clone(), intent })
     }
 
     /// Issues a certificate for `login` (`USER` or `NAMESPACE/USER`), and returns the paths of it and of its key.

@@ -142,6 +142,7 @@ fn is_not_found(error_code: &client::ErrorCode) -> bool {
 impl From<client::Error> for Failure {
     fn from(error: client::Error) -> Self {
         use client::{AuthFailure, Error, ErrorCode, TlsError};
+        use restante_runtime::tls::CertificateProblem;
         let exit = match error {
             Error::Send(error) => return error.into(),
             Error::NoServers
@@ -182,6 +183,7 @@ impl From<client::Error> for Failure {
             ),
             Error::Unauthenticated { failure: AuthFailure::UnknownToken | AuthFailure::Expired(_), .. } => failure
                 .hint("The token is taken from --token-file, RESTANTE_TOKEN or the context, in that order. `restante login` stores a new one."),
+            Error::Tls { error: TlsError::Untrusted(CertificateProblem::Expired(_)), .. } => failure,
             Error::TlsRequired { .. } | Error::Tls { error: TlsError::Untrusted(_), .. } => {
                 failure.hint("Pass the cluster's CA certificate with --ca, or choose a context with --context.")
             }

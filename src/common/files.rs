@@ -12,6 +12,7 @@ use std::os::unix::fs::{
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use restante_proto::Name;
 use restante_runtime::{Disk, File, RealDisk};
 use restante_storage::{PREPARED_FILE, Preparation};
 
@@ -138,10 +139,39 @@ pub fn create_for_data(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Marks the data directory at `path` as prepared, and creates it if needed. The mark belongs to the directory's owner.
+/// Marks the data directory at `path` as prepared, and creates it if needed. Everyone may read the mark,
+/// because the server may run as another user than this command.
 pub fn prepare_data(path: &Path, preparation: &Preparation) -> Result<(), Failure> {
     create_for_data(path)?;
-    replace_for_owner_of(&path.join(PREPARED_FILE), &preparation.to_string(), path)
+    replace(&path.join(PREPARED_FILE), &preparation.to_string(), Access::Everyone)
+}
+
+/// The file that prepares the data directory `data` for one start. It lies beside the directory, so that no mount hides it.
+fn first_start_file(data: &Path) -> PathBuf {
+    let mut name = data.file_name().unwrap_or_default().to_owned();
+    name.push("-prepared");
+    data.with_file_name(name)
+}
+
+/// Leaves `preparation` for the first start of the server whose config file names the directory `data`.
+pub fn prepare_first_start(data: &Path, preparation: &Preparation) -> Result<(), Failure> {
+    replace(&first_start_file(data), &preparation.to_string(), Access::Everyone)
+}
+
+/// Removes and returns what [`prepare_first_start`] has left for `server`. A file that cannot be removed does not count,
+/// because it would allow every later start.
+pub fn take_first_start(data: &Path, server: &Name) -> Option<Preparation> {
+    let path = first_start_file(data);
+    let preparation = Preparation::parse(&fs::read_to_string(&path).ok()?).filter(|it| it.server == *server)?;
+    fs::remove_file(&path).and_then(|()| fs::File::open(parent_of(&path))?.sync_all()).ok()?;
+    Some(preparation)
+}
+
+/// The directory at which the file system of `path` is mounted. A bind mount within one file system is not noticed.
+pub fn mount_point_of(path: &Path) -> Option<PathBuf> {
+    let path = path.canonicalize().ok()?;
+    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    path.ancestors().take_while(|ancestor| device(ancestor) == device(&path)).last().map(Path::to_owned)
 }
 
 /// Whether users other than a file's owner have any access to it.

@@ -1,7 +1,10 @@
 // Clients whose addresses lead to more than one cluster.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { rmSync } from "node:fs";
+import { createServer, request } from "node:http";
+import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import type { Job } from "restante";
@@ -66,4 +69,26 @@ test("a client follows a restore, but not a cluster that has started empty", asy
   await replaceData(cluster);
   await assert.rejects(client.queue("jobs").declare(), { code: "wrong_cluster" });
   assert.deepEqual((await cluster.api("GET", "/queues")).queues, []);
+});
+
+test("a client follows a restore behind a proxy that forwards only /v1", async (t) => {
+  const cluster = await single(t);
+  const proxy = createServer((asked, answer) => {
+    if (!asked.url?.startsWith("/v1/")) return void answer.writeHead(404).end();
+    const { method, headers } = asked;
+    const forwarded = request(`http://${cluster.servers[0]}${asked.url}`, { method, headers, agent: false }, (reply) => {
+      reply.pipe(answer.writeHead(reply.statusCode ?? 502, reply.headers));
+    });
+    asked.pipe(forwarded.on("error", () => answer.destroy()));
+  });
+  await once(proxy.listen(0, "127.0.0.1"), "listening");
+  proxy.unref();
+  const backup = join(cluster.folder, "backup");
+  await run(RESTANTE, ["backup", backup, "--servers", cluster.servers.join()]);
+  const client = cluster.connect(t, { servers: [`127.0.0.1:${(proxy.address() as AddressInfo).port}`] });
+  await client.queue("jobs").info();
+
+  await replaceData(cluster, backup);
+  await client.queue("jobs").info();
+  assert.match(client.warnings.join(), /restored from a backup/);
 });

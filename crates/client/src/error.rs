@@ -179,7 +179,7 @@ pub enum Error {
         by: Option<Epoch>,
     },
     /// The name was deregistered while a producer or consumer was using it.
-    #[error("the registration of {name} has ended; register it again")]
+    #[error("the registration of {name} has ended; start again with a new handle, and register the name if it is gone")]
     RegistrationEnded {
         /// The client's name.
         name: Name,

@@ -399,13 +399,13 @@ fn to_failure(error: &ServerError) -> Failure {
             return Failure::new(Exit::Removed, error.to_string()).hint(
                 "If this server has run without its volume, its current data lies under the mount point. Unmount the\n\
                  volume and start the server on that data, or move that data onto the volume in place of this.\n\
-                 Otherwise move this data away, run `restante prepare`, and start the server. It can then join only\n\
-                 while the other servers have a leader, so delete nothing until it has caught up.",
+                 Otherwise move this data away, run `restante prepare --name NAME --data DIR`, and start the server. It\n\
+                 can then join only while the other servers have a leader, so delete nothing until it has caught up.",
             );
         }
         ServerError::Retired(_) => {
             return Failure::new(Exit::Removed, error.to_string())
-                .hint("To rejoin, add the server again, move its data away, run `restante prepare`, and start it.");
+                .hint("To rejoin, add the server again, move its data away, run `restante prepare --name NAME --data DIR`, and start it.");
         }
         ServerError::Disk(_) => {
             return Failure::new(Exit::DiskFailed, with_causes(error)).hint(

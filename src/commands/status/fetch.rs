@@ -94,7 +94,8 @@ pub async fn fetch_view(connection: &Connection, digest: bool) -> Result<Cluster
         return Ok(view);
     }
     // A digest may take all of `--timeout`, so only a server that has just responded is asked.
-    let mut view = ask(connection, address, true).await.map_err(|error| no_answer(vec![(address, error)]))?;
+    let mut view =
+        ask(connection, address, true).await.map_err(|error| no_answer(connection, vec![(address, error)]))?;
     // A server of 0.2.0 does not say that it has compared nothing.
     if let Some(problem) = view.uncompared_digests().filter(|problem| !view.problems.contains(problem)) {
         if view.health == Health::Healthy {
@@ -118,7 +119,7 @@ async fn best_answer(connection: &Connection) -> Result<(&str, ClusterView), Fai
     let left = connection.timeout.saturating_sub(runtime::now().saturating_duration_since(began));
     let timeout = connection.round_trips(DISTANT_ROUND_TRIPS).min(left);
     if timeout <= connection.round_trips(STATUS_ROUND_TRIPS) || errors.iter().any(|(_, error)| error.denial.is_some()) {
-        return Err(no_answer(errors));
+        return Err(no_answer(connection, errors));
     }
     let request = |admin: Admin| async move { admin.cluster().await };
     let ask_again = |address| {
@@ -132,7 +133,7 @@ async fn best_answer(connection: &Connection) -> Result<(&str, ClusterView), Fai
             }
         }
     };
-    ask_all(errors.iter().map(|(address, _)| *address), ask_again).await.map_err(no_answer)
+    ask_all(errors.iter().map(|(address, _)| *address), ask_again).await.map_err(|errors| no_answer(connection, errors))
 }
 
 /// Asks the addresses in a staggered order. Returns the best answer, or the error of each address.
@@ -173,11 +174,17 @@ async fn ask(connection: &Connection, address: &str, digest: bool) -> Result<Clu
     query(&connection.security, address, connection.timeout, digest, request).await
 }
 
-fn no_answer(errors: Vec<(&str, QueryError)>) -> Failure {
+fn no_answer(connection: &Connection, errors: Vec<(&str, QueryError)>) -> Failure {
+    let secured = match connection.security.token {
+        Some(_) => {
+            "\nA server that waits to bootstrap or join has no users yet, so only its log says what it waits for."
+        }
+        None => "",
+    };
     let tried: Vec<String> = errors.iter().map(|(address, error)| format!("{address}: {}", error.reason)).collect();
     errors.into_iter().find_map(|(_, error)| error.denial).unwrap_or_else(|| {
         Failure::new(Exit::Unavailable, "no server is reachable").hint(format!(
-            "{}\nCheck that the cluster is running, or choose other servers with --servers.",
+            "{}\nCheck that the cluster is running, or choose other servers with --servers.{secured}",
             tried.join("\n")
         ))
     })

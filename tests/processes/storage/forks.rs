@@ -2,7 +2,7 @@
 //! another server has.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -21,6 +21,15 @@ const C: usize = 2;
 
 fn copy_directory(from: &Path, to: &Path) {
     run(Command::new("cp").arg("-a").arg(from).arg(to)).ok();
+}
+
+/// Copies the data directory of a running server, like a snapshot of its volume.
+fn copy_running(cluster: &Cluster, server: usize) -> PathBuf {
+    let copy = cluster.directory().join("copy");
+    signal(cluster.pid(server), "STOP");
+    copy_directory(&cluster.data(server), &copy);
+    signal(cluster.pid(server), "CONT");
+    copy
 }
 
 fn transfer(cluster: &Cluster, to: &str) {
@@ -52,10 +61,7 @@ fn fork(leaders: &[&str]) -> Cluster {
     cluster.run(&["queue", "create", "jobs"]).ok();
     transfer(&cluster, "a");
     cluster.wait_until_equal();
-    let copy = cluster.directory().join("copy");
-    signal(cluster.pid(B), "STOP");
-    copy_directory(&cluster.data(B), &copy);
-    signal(cluster.pid(B), "CONT");
+    let copy = copy_running(&cluster, B);
     cluster.kill(C);
     leaders.iter().for_each(|leader| transfer(&cluster, leader));
     send(&cluster, A, "old", OLD_MESSAGES);
@@ -174,6 +180,55 @@ fn server_with_a_later_term_is_not_elected_over_the_new_history() {
     cluster.start_server(C);
     let action = expect_report(&mut cluster, 1);
     rescue(&mut cluster, &action, 1);
+}
+
+#[test]
+fn clean_stop_records_that_the_last_entry_is_committed() {
+    let mut cluster = Cluster::start(3);
+    cluster.run(&["queue", "create", "jobs"]).ok();
+    transfer(&cluster, "a");
+    send(&cluster, A, "common", 1);
+    cluster.wait_until_equal();
+    let copy = copy_running(&cluster, B);
+    cluster.kill(C);
+    send(&cluster, A, "old", 1);
+    cluster.kill(B);
+    assert!(cluster.stop(A).success());
+    fs::remove_dir_all(cluster.data(B)).unwrap();
+    fs::rename(copy, cluster.data(B)).unwrap();
+    cluster.start_server(B);
+    cluster.start_server(C);
+    cluster.wait_for_leader();
+    send(&cluster, B, "new", 2);
+    expect_report(&mut cluster, 3);
+}
+
+/// The copy names only one voter, so its server elects itself and serves.
+#[test]
+fn copy_from_before_the_cluster_grew_does_not_stop_the_majority() {
+    let mut cluster = Cluster::prepare_with_spares(1, 2);
+    cluster.start_server(A);
+    cluster.run(&["queue", "create", "jobs"]).ok();
+    cluster.kill(A);
+    let copy = cluster.directory().join("copy");
+    copy_directory(&cluster.data(A), &copy);
+    cluster.start_all();
+    for server in [B, C] {
+        let spare = format!("{}={}", cluster.name(server), cluster.address(server));
+        wait_for("the addition", || (cluster.run(&["server", "add", &spare]).code == 0).then_some(()));
+    }
+    cluster.wait_until("three voters", |status| status["voters"] == 3 && status["health"] == "healthy");
+    send(&cluster, A, "real", 3);
+    cluster.kill_all();
+    fs::remove_dir_all(cluster.data(A)).unwrap();
+    fs::rename(copy, cluster.data(A)).unwrap();
+    cluster.start_server(A);
+    cluster.wait_for_leader();
+    send(&cluster, A, "stale", 1);
+
+    cluster.start_all();
+    wait_for("a to stop", || cluster.data(A).join("diverged").exists().then_some(()));
+    assert_eq!([B, C].map(|server| wait_for("the majority to serve", || depth(&cluster, server))), [3, 3]);
 }
 
 #[test]

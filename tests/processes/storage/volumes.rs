@@ -172,6 +172,21 @@ fn init_prepares_only_the_first_start() {
     server.kill();
     unmount(&init.path("elsewhere"));
     run_briefly(&mut init.serve("a", &["--data", "elsewhere"])).fails(6, "was not prepared");
+    run_briefly(&mut init.serve("a", &[])).fails(6, "does not exist");
+}
+
+#[test]
+fn volume_over_the_data_directory_from_init_hides_no_preparation() {
+    let init = Initialized::new(1);
+    let data = init.path("init/servers/a/data");
+    fs::create_dir_all(&data).unwrap();
+    prepare("a", &data.with_extension("volume"), &[]).ok();
+    mount(&data);
+    let mut server = init.start("a", &[]);
+    server.wait_for_log("a started as replica 1");
+    server.kill();
+    fs::rename(&data, data.with_extension("volume")).unwrap();
+    fs::rename(data.with_extension("hidden"), &data).unwrap();
     run_briefly(&mut init.serve("a", &[])).fails(6, "was not prepared");
 }
 
@@ -179,14 +194,15 @@ fn init_prepares_only_the_first_start() {
 fn folder_from_init_that_is_copied_again_replaces_no_disk() {
     let init = Initialized::new(3);
     let data = init.path("init/servers/c/data");
-    let mark = fs::read(data.join("prepared")).unwrap();
+    let mark_path = init.path("init/servers/c/data-prepared");
+    let mark = fs::read(&mark_path).unwrap();
     let [a, b, mut c] = ["a", "b", "c"].map(|name| init.start(name, &[]));
     [&a, &b, &c].iter().for_each(|server| drop(server.wait_for_log("started as replica")));
     c.kill();
     unmount(&data);
-    fs::write(data.join("prepared"), mark).unwrap();
+    fs::write(mark_path, mark).unwrap();
     let c = init.start("c", &[]);
-    c.wait_for_log("If the disk is new, run `restante prepare` on c");
+    c.wait_for_log("If the disk is new, run `restante prepare --config FILE` on c");
     run(&mut init.command(restante(), "c", &["prepare"])).ok();
     c.wait_for_log("joining a cluster with a new disk");
 }

@@ -55,7 +55,11 @@ export class ClusterPin {
     const identity = { id, restoredFrom, claimedBy: response.header("restante-claimed-by") };
     this.#answers.set(url, identity);
     if (this.#id === undefined && !this.#isDoubtful(identity)) this.#pin(identity);
-    if (id !== this.#id) return;
+    // Behind a proxy that forwards only `/v1`, each health check removes the answer before `admit` sees it.
+    if (id !== this.#id) {
+      if (this.#isSuccessor(identity)) this.#follow(url, identity);
+      return;
+    }
     if (isServed) for (const successor of this.#successors.values()) this.#copies.add(successor.id);
     this.#successors.clear();
   }
@@ -64,23 +68,35 @@ export class ClusterPin {
   admit(url: string, action: string): void {
     const identity = this.#answers.get(url);
     if (identity === undefined || identity.id === this.#id) return;
-    const { id, restoredFrom, claimedBy } = identity;
+    const { id, claimedBy } = identity;
     if (this.#id === undefined) {
       throw new Error(`it is a cluster of its own at an address of cluster ${claimedBy}; is its volume mounted?`);
     }
-    if (restoredFrom === undefined || !this.#lineage.has(restoredFrom) || this.#copies.has(id)) {
+    if (!this.#isSuccessor(identity)) {
       const advice = "the addresses mix clusters, or the cluster was recreated after this client started";
       const message = `${action}: ${url} belongs to cluster ${id}, not to ${this.#id}: ${advice}`;
       throw new RejectedError(message, { code: "wrong_cluster" });
     }
+    if (!this.#follow(url, identity)) throw new Error(`it belongs to the restored cluster ${id}, not to ${this.#id}`);
+  }
+
+  /** Whether the cluster was restored from the client's own, and has not run beside it. */
+  #isSuccessor({ id, restoredFrom }: Identity): boolean {
+    return restoredFrom !== undefined && this.#lineage.has(restoredFrom) && !this.#copies.has(id);
+  }
+
+  /** Moves to the successor at `url` if it has answered there for long enough. Returns whether it has moved. */
+  #follow(url: string, identity: Identity): boolean {
     // When the client is at the same address again, it has tried the others.
+    const { id } = identity;
     const now = performance.now();
     const known = this.#successors.get(url);
     const since = known?.id === id ? known.since : now;
     this.#successors.set(url, { id, since });
-    if (now - since < FOLLOW_AFTER_MS) throw new Error(`it belongs to the restored cluster ${id}, not to ${this.#id}`);
+    if (now - since < FOLLOW_AFTER_MS) return false;
     this.warn(`cluster ${this.#id} is gone; continuing with cluster ${id}, which was restored from a backup`);
     this.#pin(identity);
+    return true;
   }
 
   /** Whether the server has probably started without its data, so that the other addresses lead to the real cluster. */

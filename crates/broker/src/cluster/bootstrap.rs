@@ -278,27 +278,33 @@ async fn find_obstacle(
     let name = &server.settings.name;
     // The mark is read each time, because the operator may change it while the server waits.
     let intent = async || {
-        let disk = server.host.disk.clone()?;
-        let preparation = runtime::blocking(move || Preparation::read(&*disk)).await.ok()??;
-        (preparation.server == *name).then_some(preparation.intent)
+        let Some(disk) = server.host.disk.clone() else { return Ok(None) };
+        let preparation = runtime::blocking(move || Preparation::read(&*disk)).await;
+        let preparation =
+            preparation.map_err(|error| format!("cannot tell whether the data directory is prepared: {error}"))?;
+        Ok::<_, String>(preparation.filter(|it| it.server == *name).map(|it| it.intent))
     };
     let check_store = async |earlier: &mut EarlierClusters| {
         let store = server.host.object_store.as_deref().filter(|_| me.backup.is_none())?;
-        if intent().await == Some(Intent::NewCluster) {
-            return None;
+        match intent().await {
+            Ok(Some(Intent::NewCluster)) => None,
+            Ok(_) => earlier.obstacle(store, &server.settings.servers().first()?.name).await,
+            Err(error) => Some(error),
         }
-        earlier.obstacle(store, &server.settings.servers().first()?.name).await
     };
     match decided {
         Decision::Bootstrap(_) => check_store(earlier).await,
         // The first server decides. The others look too, so that their logs say why it does not.
         Decision::AwaitRecord if !is_quiet => check_store(earlier).await,
-        Decision::Join(member) if !me.quarantined && intent().await == Some(Intent::FirstStart) => Some(format!(
-            "the data directory is as `restante init` wrote it, but {} belongs to a cluster that was bootstrapped without \
-             it. If the volume of {name} is not mounted, mount it and restart. If the disk is new, run `restante prepare` \
-             on {name}",
-            member.name
-        )),
+        Decision::Join(member) if !me.quarantined => match intent().await {
+            Ok(Some(Intent::FirstStart)) => Some(format!(
+                "this is the first start of a folder from `restante init`, but {} belongs to a cluster that was bootstrapped \
+                 without it. If the volume of {name} is not mounted, mount it and restart. If the disk is new, run `restante \
+                 prepare --config FILE` on {name}",
+                member.name
+            )),
+            other => other.err(),
+        },
         _ => None,
     }
 }

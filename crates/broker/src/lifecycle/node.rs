@@ -349,7 +349,7 @@ impl Node {
         let timeout = if self.registry.lock().holds_any() { BOUND_DISCONNECT_TIMEOUT } else { DISCONNECT_TIMEOUT };
         let _ = futures::future::join(runtime::timeout(timeout, disconnect), self.replica.announce_stop()).await;
         self.registry.lock().end_bound_sessions(&ErrorCode::Stopping);
-        self.replica.stop_raft().await;
+        futures::future::join(self.replica.sync_commit_index(), self.replica.stop_raft()).await;
     }
 }
 

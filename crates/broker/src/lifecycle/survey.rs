@@ -4,6 +4,7 @@
 //! leave no trace in what Raft knows about its peers, so monitoring cannot influence an election.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::time::Duration;
 
 use restante_proto::monitoring::cluster::{ClusterView, Report};
@@ -16,11 +17,12 @@ use restante_state::{Response, Scan};
 
 use crate::lifecycle::node::Node;
 use crate::lifecycle::process::Process;
+use crate::monitoring::certificates::expired_peer;
 use crate::monitoring::fork::report_fork;
 use crate::monitoring::scan::Scanner;
 use crate::monitoring::status::{member_report, startup_report};
 use crate::monitoring::view::{EVENTS_MAX, Survey, add_problems, add_tenant_problems};
-use crate::raft::link::PeerLink;
+use crate::raft::link::{LinkError, PeerLink};
 use crate::random::new_request_id;
 use crate::registry::author::Author;
 
@@ -143,7 +145,10 @@ async fn survey(process: &Process, request: ReportRequest) -> Survey {
         for (ServerAddress { name, .. }, answer) in servers.into_iter().zip(answers) {
             match answer {
                 Ok(report) => survey.others.push(report),
-                Err(reason) => drop(survey.failures.insert(name, reason)),
+                Err(error) => {
+                    survey.own.problems.extend(expired_peer(&name, &error));
+                    survey.failures.insert(name, error.to_string());
+                }
             }
         }
     }
@@ -158,7 +163,7 @@ async fn request_report(
     own: &Status,
     server: &ServerAddress,
     request: ReportRequest,
-) -> Result<Report, String> {
+) -> Result<Report, LinkError> {
     let unreachable = async {
         let mut pause = process.settings.request_timeout() / 4;
         loop {
@@ -179,7 +184,7 @@ async fn request_once(
     own: &Status,
     ServerAddress { name, address }: &ServerAddress,
     request: ReportRequest,
-) -> Result<Report, String> {
+) -> Result<Report, LinkError> {
     let hello = Hello {
         versions: PEER_VERSIONS,
         shard: Scope::DEFAULT.shard,
@@ -190,19 +195,19 @@ async fn request_once(
         to: None,
     };
     let timeout = process.settings.request_timeout() * 3 / 2;
-    let timed_out = |timeout| format!("no response within {timeout:?}");
+    let timed_out = |timeout| io::Error::new(io::ErrorKind::TimedOut, format!("no response within {timeout:?}"));
     let opened = runtime::timeout(timeout, PeerLink::open(&*process.host.network, name, address, &hello)).await;
-    let mut link = opened.map_err(|_| timed_out(timeout))?.map_err(|error| error.to_string())?;
+    let mut link = opened.map_err(|_| timed_out(timeout))??;
     let timeout = if request.digest { DIGEST_TIMEOUT } else { timeout };
     let answer = runtime::timeout(timeout, link.request::<_, Report>(peer::REPORT, &request, peer::REPORT_REPLY)).await;
-    let report = answer.map_err(|_| timed_out(timeout))?.map_err(|error| error.to_string())?;
+    let report = answer.map_err(|_| timed_out(timeout))??;
     if report.status.server != *name {
-        return Err(format!("the server at {address} is {}", report.status.server));
+        return Err(LinkError::Protocol(format!("the server at {address} is {}", report.status.server)));
     }
     match report.status.cluster.zip(own.cluster) {
-        Some((theirs, ours)) if theirs != ours => {
-            Err(format!("the server at {address} belongs to cluster {theirs}; check that its volume is mounted"))
-        }
+        Some((theirs, ours)) if theirs != ours => Err(LinkError::Protocol(format!(
+            "the server at {address} belongs to cluster {theirs}; check that its volume is mounted"
+        ))),
         _ => Ok(report),
     }
 }

@@ -41,6 +41,8 @@ pub(crate) struct CheckpointSchedule {
     stored: (u64, u64),
     /// The applied index, and when it was first seen.
     applied: (u64, Instant),
+    /// The applied index at which the commit index was last synced.
+    synced: u64,
     /// Whether the last checkpoint followed much log, or preceded this start. The next one is then due soon, to cover the
     /// rest of that burst, or the replayed log.
     was_busy: bool,
@@ -54,7 +56,14 @@ impl CheckpointSchedule {
     /// Creates the schedule of a server whose checkpoint is at the log index `stored`.
     pub fn new(stored: u64) -> Self {
         let now = runtime::now();
-        Self { stored: (stored, 0), was_busy: true, applied: (0, now), last: now, interval: CHECKPOINT_INTERVAL }
+        Self {
+            stored: (stored, 0),
+            was_busy: true,
+            applied: (0, now),
+            synced: 0,
+            last: now,
+            interval: CHECKPOINT_INTERVAL,
+        }
     }
 
     /// Starts a checkpoint if one is due.
@@ -87,6 +96,11 @@ impl CheckpointSchedule {
         let started = (is_periodic || is_large) && store.damage().is_none() && store.start_checkpoint();
         if started && !is_large {
             runtime::probe(Probe::CheckpointForFastRestart);
+        }
+        // Without a checkpoint, nothing else records that the last entries of an idle server are committed.
+        if !is_periodic && !is_large && applied != self.synced && now >= self.applied.1 + replica.settings.idle_delay {
+            self.synced = applied;
+            runtime::spawn(replica.sync_commit_index());
         }
     }
 

@@ -35,7 +35,8 @@ fn report_low_space(replica: &Replica, free: u64) {
     let was_low = replica.disk.is_low();
     let is_low = is_low(&replica.settings, free, was_low);
     replica.disk.set_low(is_low);
-    if is_low && !was_low {
+    // A disk that has filled at once is reported as full.
+    if is_low && !was_low && free >= replica.settings.disk_reserve_bytes {
         let path = replica.disk.files.describe();
         let reserve = replica.settings.disk_reserve_bytes >> 20;
         let message = format!(

@@ -4,7 +4,7 @@ use restante_proto::Name;
 use restante_proto::monitoring::cluster::{Problem, Report, ServerState, Severity};
 
 use crate::config::settings::Settings;
-use crate::monitoring::health::problem;
+use crate::monitoring::health::{prepare_command, problem, shell_path};
 use crate::raft::Fork;
 
 /// The code of the problem and of the event.
@@ -19,8 +19,11 @@ pub(crate) fn lost_fork(settings: &Settings, path: &str, Fork { other, index }: 
          another server is started from an old copy of its data directory"
     );
     let action = format!(
-        "Do not delete {path}. {} Then move the contents of {path} away, run `restante prepare`, and start {name}.",
-        rescue_steps(settings, path)
+        "Do not delete {path}. {} Then move the contents of {path} away, run `{}`, and start {name}. To continue with the \
+         history of {name} instead, put the current data directories of the other servers back, delete {path}/diverged, and \
+         restart {name}.",
+        rescue_steps(settings, path),
+        prepare_command(name, path)
     );
     problem(Severity::Critical, FORKED, Some(name), message, action)
 }
@@ -31,21 +34,19 @@ pub(crate) fn undecided_fork(settings: &Settings, path: &str, others: &[Name]) -
     let others = Vec::from_iter(others.iter().map(Name::as_str)).join(", ");
     let message = format!(
         "the history of {name} has forked, and acked messages may exist only there: its committed entries conflict with those \
-         of {others}, so they elect no leader together"
+         of {others}"
     );
     let action = format!(
         "Do not delete {path}. Start the voters that are down: the side with a majority then continues, and the other stops \
-         and keeps its data. If they are lost, rescue each side separately. {}",
+         and keeps its data. If they are lost, rescue each side separately. If both sides serve, stop the one that was started \
+         from an old copy of its data. {}",
         rescue_steps(settings, path)
     );
     problem(Severity::Critical, FORKED, Some(name), message, action)
 }
 
 fn rescue_steps(settings: &Settings, path: &str) -> String {
-    // The operator's working directory need not be the server's.
-    let path = std::path::absolute(path).map_or_else(|_| path.to_owned(), |path| path.display().to_string());
-    let is_plain = path.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
-    let path = if is_plain { path } else { format!("'{}'", path.replace('\'', r"'\''")) };
+    let path = shell_path(path);
     let auth = if settings.auth.is_some() { " --auth" } else { "" };
     format!(
         "Stop {name}. On its machine, outside that directory, run `restante backup rescued.restante --from {path}`, `restante \

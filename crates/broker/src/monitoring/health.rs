@@ -134,7 +134,8 @@ pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Op
                  entries and serves no clients"
             );
             let action = format!(
-                "Stop {name}, move {path} away and keep it for a bug report, run `restante prepare`, and start {name}."
+                "Stop {name}, move {path} away and keep it for a bug report, run `{}`, and start {name}.",
+                prepare_command(name, &path)
             );
             add(Severity::Critical, "state_diverged", message, &action);
         }
@@ -182,8 +183,9 @@ pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Op
         );
         let action = format!(
             "This disk keeps its vote until the other has caught up, so nothing is lost. If the other is not running, wait \
-             until all other servers are up, stop {name}, move the contents of {path} away, run `restante prepare`, and \
-             start {name}. Do that for one server at a time."
+             until all other servers are up, stop {name}, move the contents of {path} away, run `{}`, and \
+             start {name}. Do that for one server at a time.",
+            prepare_command(name, &path)
         );
         add(Severity::Warning, "disk_replaced", message, &action);
     }
@@ -230,4 +232,16 @@ fn clock_skew(row: &ServerInfo) -> Option<Problem> {
     );
     let action = "Synchronize the servers' clocks, for example with NTP.";
     Some(problem(Severity::Warning, "clock_skew", Some(&row.server.name), message, action))
+}
+
+/// The command that prepares the data directory `path` for the server `name`.
+pub(crate) fn prepare_command(name: &Name, path: &str) -> String {
+    format!("restante prepare --name {name} --data {}", shell_path(path))
+}
+
+/// `path` as an argument of a shell command. It is absolute, because the operator's working directory need not be the server's.
+pub(crate) fn shell_path(path: &str) -> String {
+    let path = std::path::absolute(path).map_or_else(|_| path.to_owned(), |path| path.display().to_string());
+    let is_plain = path.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
+    if is_plain { path } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }

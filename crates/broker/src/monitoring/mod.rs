@@ -1,7 +1,7 @@
 //! What a server reports about itself and its cluster.
 
 pub(crate) mod accounts;
-mod certificates;
+pub(crate) mod certificates;
 mod exchanges;
 pub(crate) mod fork;
 pub(crate) mod health;

@@ -55,8 +55,8 @@ pub(crate) async fn startup_report(
     };
     let waiting = |reason| {
         let message = format!("{} is waiting to bootstrap or join: {reason}", settings.name);
-        let action = "If this server has run before, check that its volume is mounted. Otherwise start the other servers, \
-                      and check that the names and addresses in --cluster are right.";
+        let action = "If this server has run before, check that its volume is mounted. If it waits for other servers, start \
+                      them, and check that the names and addresses in --cluster are right.";
         problem(Severity::Warning, "waiting_to_join", Some(&settings.name), message, action)
     };
     let local_problems = problems.iter().map(waiting).chain(certificate_problems(settings)).collect();

@@ -23,7 +23,7 @@ use restante_proto::wire::peer::{BootstrapMember, BootstrapRecord, Hello, PeerRe
 use restante_proto::{Name, ReplicaId};
 use restante_runtime as runtime;
 use restante_runtime::{Host, Probe};
-use restante_storage::Wal;
+use restante_storage::{MetaKey, Wal};
 
 use crate::config::settings::Settings;
 use crate::error::{ExitReason, ServerError};
@@ -117,6 +117,19 @@ impl Replica {
     pub async fn stop_raft(&self) {
         if runtime::timeout(SHUTDOWN_TIMEOUT, self.raft.shutdown()).await.is_err() {
             runtime::probe(Probe::RaftShutdownTimedOut);
+        }
+    }
+
+    /// Makes the commit index durable, which otherwise waits for the next entry. A restarted server notices a
+    /// [fork](Self::lost_fork) only in entries that it knows to be committed.
+    pub fn sync_commit_index(&self) -> impl Future<Output = ()> + use<> {
+        // The space of a full disk is needed for votes and for the entries that free some.
+        let wal = Some(self.wal.clone()).filter(|wal| !wal.disk_full());
+        async move {
+            if let Some(wal) = wal {
+                // A failed write poisons the WAL, which stops the node.
+                let _ = runtime::timeout(SHUTDOWN_TIMEOUT, wal.sync_lazy(MetaKey::Committed)).await;
+            }
         }
     }
 

@@ -31,7 +31,8 @@ pub(super) struct ClusterPin {
 #[derive(Debug)]
 struct Successor {
     id: ClusterId,
-    /// Where and when it first answered. When the client is there again, it has tried its other addresses.
+    /// Where and when it first answered. The client moves only on returning to this address, so that it has tried
+    /// all others first.
     address: String,
     since: Duration,
 }

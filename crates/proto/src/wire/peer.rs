@@ -279,7 +279,7 @@ pub enum PeerRejection {
         by: ReplicaId,
     },
     /// The receiver is still starting, is about to quarantine its data, or has stopped for a fork.
-    #[error("the peer is still starting, is about to quarantine its data, or has stopped for a fork")]
+    #[error("the peer is not running Raft; see its log")]
     NotReady,
     /// The sender was removed from the cluster.
     #[error(

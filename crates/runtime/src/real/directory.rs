@@ -106,7 +106,11 @@ impl RealDisk {
         match self.absolute.metadata() {
             Ok(found) if (found.dev(), found.ino()) == (opened.dev(), opened.ino()) => Ok(()),
             Ok(_) => Err(io::Error::other(format!("{path} now leads to another directory"))),
-            Err(error) => Err(io::Error::new(error.kind(), format!("{path} is gone: {error}"))),
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                Err(io::Error::new(error.kind(), format!("{path} is gone: {error}")))
+            }
+            // An error such as a denied permission does not show that the path has changed.
+            Err(_) => Ok(()),
         }
     }
 

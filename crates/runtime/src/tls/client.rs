@@ -174,7 +174,8 @@ impl Network for TlsNetwork {
 /// Starts TLS on `connection` and accepts any certificate. It is for health probes, which send no secret and reach a
 /// server under an address that its certificate need not list.
 ///
-/// Also returns the last second at which the whole chain that the server has presented is valid, since the Unix epoch.
+/// Also returns the last second at which the server's own certificate is valid, since the Unix epoch. The rest of its chain
+/// does not count, because it may include certificates that no client needs.
 ///
 /// # Errors
 /// An I/O error, which may hold a [`TlsError`].
@@ -184,7 +185,7 @@ pub async fn connect_unverified(connection: Connection) -> io::Result<(Connectio
     let peer = connection.peer.clone();
     let stream = connect(Arc::new(config), "localhost", connection).await?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let valid_until = chain.iter().map(|certificate| validity(certificate).1).min().unwrap_or(u64::MAX);
+    let valid_until = chain.first().map_or(u64::MAX, |certificate| validity(certificate).1);
     Ok((into_connection(stream.into(), peer, None), valid_until))
 }
 

@@ -69,7 +69,8 @@ impl Preparation {
         Ok(Self::parse(&String::from_utf8_lossy(&bytes)))
     }
 
-    fn parse(text: &str) -> Option<Self> {
+    /// Reads the `Display` form. Returns `None` for any other text.
+    pub fn parse(text: &str) -> Option<Self> {
         let (keyword, server) = text.trim().split_once(' ')?;
         let intent = Intent::ALL.into_iter().find(|intent| intent.keyword() == keyword)?;
         Some(Self { server: Name::new(server).ok()?, intent })

@@ -214,6 +214,18 @@ impl Wal {
         self.handle.shared.put_lazy(key, value)
     }
 
+    /// Makes the value of [`Wal::put_lazy`] durable, if no batch has written it yet.
+    ///
+    /// # Errors
+    /// As for [`Wal::put`].
+    pub async fn sync_lazy(&self, key: MetaKey) -> io::Result<()> {
+        let pending = self.handle.shared.state.lock().lazy.get(&key).cloned();
+        match pending {
+            Some(value) => self.put(key, value).await,
+            None => Ok(()),
+        }
+    }
+
     /// Returns the last durable meta value, or a later one from [`Wal::put_lazy`].
     pub fn get(&self, key: MetaKey) -> Option<Bytes> {
         self.handle.shared.state.lock().latest.get(&key).cloned()

@@ -7,7 +7,7 @@ use serde_json::Value;
 use time::{Duration, OffsetDateTime};
 
 use super::cluster::{ALT_NAME, SecureCluster};
-use crate::support::wait_for;
+use crate::support::{run, wait_for};
 
 /// A certificate for 127.0.0.1 whose life began `age` ago, and ends after `left`.
 fn params(name: &str, age: Duration, left: Duration) -> CertificateParams {
@@ -109,4 +109,27 @@ fn health_check_fails_while_the_certificate_is_expired() {
     health("").fails(1, "its TLS certificate has expired");
     cluster.run("cert issue server a").ok();
     wait_for("the renewal", || (health("--ready").code == 0).then_some(()));
+}
+
+#[test]
+fn health_check_ignores_an_expired_certificate_that_no_client_needs() {
+    let mut cluster = SecureCluster::init(1);
+    let unused = params("unused", Duration::days(366), Duration::days(-1)).self_signed(&new_key()).unwrap().pem();
+    install(&cluster, "a", &params("a", Duration::days(1), Duration::days(365)), &server_ca(&cluster), &unused);
+    cluster.start_server("a", "");
+    let health = format!("health --ready --address {}", cluster.addresses["a"]);
+    wait_for("a healthy server", || (cluster.run(&health).code == 0).then_some(()));
+}
+
+#[test]
+fn other_servers_report_a_certificate_that_expires_in_use() {
+    let cluster = SecureCluster::start(3, "");
+    cluster.run("cert issue server b --valid-for 10s").ok();
+    wait_for("the problem", || {
+        let line = format!("status --json --ca restante-cluster/server-ca.pem --servers {}", cluster.addresses["a"]);
+        let status = run(cluster.command(&line).env("RESTANTE_TOKEN", cluster.admin_token()));
+        let status: Value = serde_json::from_str(&status.stdout).ok()?;
+        let is_reported = |it: &Value| it["code"] == "certificate_expired" && it["server"] == "b";
+        status["problems"].as_array()?.iter().any(is_reported).then_some(())
+    });
 }

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::{Owed, owed_to_consumer};
 use crate::checkers::audit::{Audit, Checked, Record, ensure};
+use crate::checkers::security::authorized::last_throttled;
 use crate::guarantee::Guarantee;
 use crate::history::{Known, Received, brief};
 use crate::plan::Protocol;
@@ -87,7 +88,9 @@ fn follows(online: &mut Option<bool>, client: &ClientInfo, seen: &Known<Presence
 /// A change that a watcher skips stays owed.
 pub(super) fn owed<'b, 'a>(audit: &Audit<'_>, record: &'b Record<'a>) -> Vec<Owed<'b, 'a>> {
     let Some(first) = record.receptions.first() else { return Vec::new() };
-    let started = audit.state_at(first.start.at + audit.round_trip);
+    // Earlier changes may be part of the first listing, which a quota can hold up.
+    let throttled = last_throttled(audit, record.connection, first.start.at, first.end.at);
+    let started = audit.state_at(first.start.at.max(throttled.unwrap_or_default()) + audit.round_trip);
     let mut expected = changes(audit, record, started, record.ended().known);
     expected.retain(|(_, event)| !visibility(audit, record, &event.client, record.ended().known).contains(&false));
     let mut rest = expected.iter().peekable();
