@@ -139,11 +139,17 @@ pub fn create_for_data(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Marks the data directory at `path` as prepared, and creates it if needed. Everyone may read the mark,
-/// because the server may run as another user than this command.
+/// Marks the data directory at `path` as prepared, and creates it if needed.
+///
+/// The server may run as another user than this command, so the mark is open to the directory's owner and group.
 pub fn prepare_data(path: &Path, preparation: &Preparation) -> Result<(), Failure> {
     create_for_data(path)?;
-    replace(&path.join(PREPARED_FILE), &preparation.to_string(), Access::Everyone)
+    replace_with(&path.join(PREPARED_FILE), &preparation.to_string(), |file| {
+        let directory = path.metadata()?;
+        // Only root can give a file away. Any other user who can write to the directory is the server's, or shares its group.
+        let _ = std::os::unix::fs::fchown(file, Some(directory.uid()), Some(directory.gid()));
+        file.set_permissions(fs::Permissions::from_mode(0o660))
+    })
 }
 
 /// The file that prepares the data directory `data` for one start. It lies beside the directory, so that no mount hides it.
