@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 use restante_runtime::{Disk as _, RealDisk};
+use restante_storage::BALLAST_FILE;
 use serde_json::Value;
 
 use super::disk_faults::SmallDisk;
@@ -107,7 +108,8 @@ fn purge_returns_space_at_zero_bytes_free() {
     for queue in ["purged", "deleted", "acked"] {
         send(&cluster, queue, 120);
     }
-    wait_for("a checkpoint", || (message_bytes(&data) >= 36_000_000).then_some(()));
+    // Four checkpoints write one message segment of 8 MiB each.
+    wait_for("the checkpoints", || (message_bytes(&data) >= 32 * MIB).then_some(()));
     // The next checkpoint has to write these too.
     send(&cluster, "kept", 8);
     let greedy = Greedy::start(&data);
@@ -117,11 +119,14 @@ fn purge_returns_space_at_zero_bytes_free() {
     cluster.run(&["queue", "purge", "purged", "--yes"]).ok();
     shrinks_to(30_000_000);
     cluster.kill(0);
+    // The other program may have taken every removed segment before the ballast could grow back. What is left then suffices
+    // for checkpoints, but not for copying the live messages out of a segment.
+    File::options().write(true).open(data.join(BALLAST_FILE)).unwrap().set_len(3 * MIB).unwrap();
     wait_for("the last byte to be taken", || (free_bytes(&data) == 0).then_some(()));
     cluster.start_server(0);
     cluster.wait_for_leader();
     cluster.run(&["queue", "delete", "deleted", "--yes"]).ok();
-    shrinks_to(18_000_000);
+    shrinks_to(23_000_000);
     cluster.run(&["work", "acked", "--count", "120", "--concurrency", "8", "--", "true"]).ok();
     shrinks_to(6_000_000);
 

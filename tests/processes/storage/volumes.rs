@@ -245,10 +245,10 @@ fn disk_that_returns_during_its_replacement_keeps_its_vote_and_names_the_way_out
     empty.kill();
     mount(&data);
     cluster.start_server(2);
-    let status = cluster.wait_until("the cause, and three voters", |status| {
-        has_problem(status, "disk_replaced") && status["voters"] == 3 && row(status, "c")["voter"] == true
+    cluster.wait_until("the cause, and three voters", |status| {
+        let has_cause = has_problem(status, "disk_replaced") && !has_problem(status, "catching_up");
+        has_cause && status["voters"] == 3 && row(status, "c")["voter"] == true
     });
-    assert!(!has_problem(&status, "catching_up"), "{status:#}");
 
     cluster.kill(0);
     cluster.run(&["queue", "send", "jobs", "more"]).ok();
