@@ -76,9 +76,13 @@ test("a client follows a restore behind a proxy that forwards only /v1", async (
   const proxy = createServer((asked, answer) => {
     if (!asked.url?.startsWith("/v1/")) return void answer.writeHead(404).end();
     const { method, headers } = asked;
-    const forwarded = request(`http://${cluster.servers[0]}${asked.url}`, { method, headers, agent: false }, (reply) => {
-      reply.pipe(answer.writeHead(reply.statusCode ?? 502, reply.headers));
-    });
+    const forwarded = request(
+      `http://${cluster.servers[0]}${asked.url}`,
+      { method, headers, agent: false },
+      (reply) => {
+        reply.pipe(answer.writeHead(reply.statusCode ?? 502, reply.headers));
+      },
+    );
     asked.pipe(forwarded.on("error", () => answer.destroy()));
   });
   await once(proxy.listen(0, "127.0.0.1"), "listening");
