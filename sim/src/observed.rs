@@ -29,8 +29,6 @@ pub struct AppliedEntry {
     pub index: u64,
     /// The entry's term.
     pub term: u64,
-    /// The state digest after the entry.
-    pub digest: u64,
 }
 
 /// What a server last reported about itself.
@@ -44,6 +42,10 @@ pub struct ServerState {
     pub is_voter: bool,
     /// The last applied entry.
     pub applied: Option<AppliedEntry>,
+    /// The highest index that any process of this server has applied.
+    pub highest_applied: Option<u64>,
+    /// Whether the current process has reported a state digest.
+    pub has_reported_digest: bool,
     /// The cluster's servers, as far as this one knows.
     pub servers: Option<ServerSet>,
     /// What it holds on behalf of clients.
@@ -62,7 +64,11 @@ impl ServerState {
                 self.is_member = false;
                 self.is_voter = false;
             }
-            Event::Applied { index, term, digest } => self.applied = Some(AppliedEntry { index, term, digest }),
+            Event::Applied { index, term, digest } => {
+                self.applied = Some(AppliedEntry { index, term });
+                self.highest_applied = self.highest_applied.max(Some(index));
+                self.has_reported_digest |= digest.is_some();
+            }
             Event::Servers { ref servers, .. } => self.servers = Some(servers.clone()),
             Event::Resources(ref resources) => self.resources = Some(resources.clone()),
             _ => {}
@@ -72,6 +78,7 @@ impl ServerState {
     /// Clears what belongs to a process. Facts about durable state survive a restart.
     pub(crate) fn restart(&mut self) {
         self.leads = None;
+        self.has_reported_digest = false;
         self.is_member = false;
         self.is_voter = false;
     }

@@ -44,8 +44,9 @@ pub enum Event {
 
     /// The leader stamped an entry with this elapsed time and UTC.
     EntryStamped { elapsed_ms: u64, utc_ms: u64 },
-    /// The state reached entry `index`, by applying it or by installing a snapshot. `digest` is the state's digest.
-    Applied { index: u64, term: u64, digest: u64 },
+    /// The state reached entry `index`, by applying it or by installing a snapshot. `digest` is the state's digest after a
+    /// snapshot, and after an entry if [`wants_digest`](crate::wants_digest) asks for it.
+    Applied { index: u64, term: u64, digest: Option<u64> },
     /// The content and effects of an applied entry. Reported only if [`wants_entry`](crate::wants_entry) asks for it.
     EntryEffects(Box<EntryEffects>),
     /// Entry `index` was only partly applied. Its effects so far may reach clients, but are not reported.
@@ -334,7 +335,10 @@ impl fmt::Display for Event {
             Self::LogPurged { up_to } => write!(f, "up_to={up_to}"),
             Self::Voted(vote) => write!(f, "{vote}"),
             Self::EntryStamped { elapsed_ms, utc_ms } => write!(f, "elapsed_ms={elapsed_ms} utc_ms={utc_ms}"),
-            Self::Applied { index, term, digest } => write!(f, "index={index} term={term} digest={digest:016x}"),
+            Self::Applied { index, term, digest } => {
+                write!(f, "index={index} term={term}")?;
+                digest.map_or(Ok(()), |digest| write!(f, " digest={digest:016x}"))
+            }
             Self::EntryEffects(entry) => write!(f, "index={} effects={}", entry.index, entry.effects.len()),
             Self::MembershipApplying { applied, members, .. } => write!(f, "applied={applied} {members:?}"),
             Self::Servers { index, servers } => write!(f, "index={index} {servers}"),

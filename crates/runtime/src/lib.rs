@@ -89,6 +89,11 @@ pub trait Runtime: Sync {
         false
     }
 
+    /// Returns whether the runtime wants the digest of this server's state after the log entry at `index`.
+    fn wants_digest(&self, _index: u64) -> bool {
+        false
+    }
+
     /// Records that execution reached a coverage probe.
     fn probe(&self, probe: Probe) {
         self.observe(&mut || Event::Probe(probe));
@@ -184,6 +189,11 @@ pub fn observe(event: impl FnOnce() -> Event) {
 /// Returns whether the runtime wants an event with the contents of the log entry at `index`.
 pub fn wants_entry(index: u64) -> bool {
     CURRENT.get().wants_entry(index)
+}
+
+/// Returns whether the runtime wants the digest of this server's state after the log entry at `index`.
+pub fn wants_digest(index: u64) -> bool {
+    CURRENT.get().wants_digest(index)
 }
 
 /// Marks a rare code path. The simulation suite fails if none of its runs reaches the probe.

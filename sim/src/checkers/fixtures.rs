@@ -62,7 +62,7 @@ impl Op {
             Self::Purged(up_to) => Event::LogPurged { up_to },
             Self::VotedFor(term, candidate) => Event::Voted(Vote { term, candidate, elected: false }),
             Self::Follows(term, candidate) => Event::Voted(Vote { term, candidate, elected: true }),
-            Self::Applied(index, term, digest) => Event::Applied { index, term, digest },
+            Self::Applied(index, term, digest) => Event::Applied { index, term, digest: Some(digest) },
             Self::Installed(index) => Event::SnapshotInstalled { index, term: 1 },
             Self::Servers(index, voters, learners, listed) => {
                 let [voters, learners, listed] =

@@ -92,6 +92,10 @@ impl runtime::Runtime for SimRuntime {
         context::with(|run| run.wants_entry(index)).unwrap_or(false)
     }
 
+    fn wants_digest(&self, index: u64) -> bool {
+        context::with(|run| run.wants_digest(index)).unwrap_or(false)
+    }
+
     fn observe(&self, event: &mut dyn FnMut() -> Observed) {
         context::with(|run| run.observe(event()));
     }

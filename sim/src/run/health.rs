@@ -210,7 +210,7 @@ mod tests {
         report("a", Event::Role { term: 1, is_leader: true });
         for (index, voters) in [(1, vec![vec![1, 2, 3]]), (2, voters.iter().map(|set| set.to_vec()).collect())] {
             report("a", Event::MembershipAppended { index, term: 1, voters });
-            report("a", Event::Applied { index, term: 1, digest: 0 });
+            report("a", Event::Applied { index, term: 1, digest: None });
         }
         for (second, words) in (0..).zip(impairments) {
             let links = words.split(' ').filter_map(|it| it.split_once('-')).map(|(from, to)| (from.into(), to.into()));

@@ -144,7 +144,7 @@ pub trait Scenario {
         false
     }
 
-    /// Checks that the servers have converged to equal digests and one leader.
+    /// Checks that the servers have converged to the same last entry and one leader.
     ///
     /// # Errors
     /// What has not converged yet.

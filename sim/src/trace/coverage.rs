@@ -49,10 +49,7 @@ impl Probe {
     }
 
     fn matches(&self, event: &Event<'_>) -> bool {
-        match self.kind {
-            PROBE_KIND => event.text == self.pattern,
-            _ => event.text.contains(self.pattern) || event.subject.contains(self.pattern),
-        }
+        event.text.contains(self.pattern) || event.subject.contains(self.pattern)
     }
 }
 
@@ -177,10 +174,16 @@ const LISTED: &[Probe] = &[
     inferred("ConnectionReadToEnd", "net.end", ""),
 ];
 
-/// Indexes into [`PROBES`], by event kind.
+/// The index into [`PROBES`] of each probe that the product code reports, by its name.
+static BY_NAME: LazyLock<FxHashMap<&'static str, usize>> = LazyLock::new(|| {
+    let explicit = PROBES.iter().enumerate().filter(|(_, probe)| probe.kind == PROBE_KIND);
+    explicit.map(|(index, probe)| (probe.name, index)).collect()
+});
+
+/// The indexes into [`PROBES`] of the inferred probes, by event kind.
 static BY_KIND: LazyLock<FxHashMap<&'static str, Vec<usize>>> = LazyLock::new(|| {
     let mut by_kind: FxHashMap<&'static str, Vec<usize>> = FxHashMap::default();
-    for (index, probe) in PROBES.iter().enumerate() {
+    for (index, probe) in PROBES.iter().enumerate().filter(|(_, probe)| probe.kind != PROBE_KIND) {
         by_kind.entry(probe.kind).or_default().push(index);
     }
     by_kind
@@ -204,8 +207,12 @@ impl Default for Coverage {
 impl Coverage {
     /// Counts the probes that `event` matches.
     pub fn record(&mut self, event: &Event<'_>) {
-        let Some(probes) = BY_KIND.get(event.kind) else { return };
-        for &index in probes {
+        if event.kind == PROBE_KIND
+            && let Some(&index) = BY_NAME.get(event.text)
+        {
+            self.counts[index] += 1;
+        }
+        for &index in BY_KIND.get(event.kind).into_iter().flatten() {
             self.counts[index] += u64::from(PROBES[index].matches(event));
         }
     }

@@ -230,9 +230,9 @@ impl StateStore {
         self.applied_state.lock().id
     }
 
-    /// Describes the applied index and state digest for the simulator. Scans the whole catalog.
-    fn describe(&self, id: LogId) -> Event {
-        let digest = self.state_machine.lock().digest();
+    /// Describes the applied index for the simulator. A digest scans the whole catalog.
+    fn describe(&self, id: LogId, with_digest: bool) -> Event {
+        let digest = with_digest.then(|| self.state_machine.lock().digest());
         Event::Applied { index: id.index, term: id.leader_id.term, digest }
     }
 
@@ -435,7 +435,7 @@ impl StateStore {
         }
         let grown = state_machine.unflushed_bytes().saturating_sub(unflushed);
         drop(state_machine);
-        runtime::observe(|| self.describe(id));
+        runtime::observe(|| self.describe(id, runtime::wants_digest(id.index)));
         Ok(grown)
     }
 
@@ -616,7 +616,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
         drop(current);
         runtime::probe(Probe::SnapshotInstalled);
         if let Some(id) = meta_id {
-            runtime::observe(|| state.describe(id));
+            runtime::observe(|| state.describe(id, true));
         }
         Ok(())
     }

@@ -274,7 +274,7 @@ impl RaftChecker {
         Ok(())
     }
 
-    fn applied(&mut self, id: u64, index: u64, term: u64, digest: u64) -> Result<(), String> {
+    fn applied(&mut self, id: u64, index: u64, term: u64, digest: Option<u64>) -> Result<(), String> {
         let disk = self.disk(id);
         let host = disk.host.clone();
         let installed = std::mem::take(&mut disk.installed);
@@ -288,6 +288,7 @@ impl RaftChecker {
             _ => {}
         }
         if let Some(known) = self.committed.get(&index) {
+            let digest = digest.unwrap_or(known.digest);
             if known.term != term || known.digest != digest {
                 return Err(format!(
                     "entry {index} has term {} and digest {:016x} on {}, but term {term} and digest \
@@ -302,6 +303,7 @@ impl RaftChecker {
                 self.disks.values().filter(|disk| disk.has_synced(index, term)).map(|d| &*d.host).collect();
             return Err(format!("{host} applies entry {index} of term {term}, which only {} synced", have.join(", ")));
         }
+        let digest = digest.ok_or_else(|| format!("{host} is the first to apply entry {index}, but has no digest"))?;
         let by = term.max(self.disk(id).vote.0);
         self.committed.insert(index, Committed { term, by, digest, host });
         Ok(())

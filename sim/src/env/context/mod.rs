@@ -63,6 +63,8 @@ struct HostState {
     port_offset: u16,
 }
 
+/// Every server reports its digest after each log entry whose index is a multiple of this.
+const DIGEST_INTERVAL: u64 = 32;
 /// A disk wait of at least this duration counts as slow.
 const SLOW_DISK_THRESHOLD: Duration = Duration::from_millis(100);
 /// How long after a slow disk wait a server may still report it.
@@ -508,6 +510,17 @@ impl Context {
     /// Returns true until a server has reported log entry `index`, so each entry is reported once.
     pub(crate) fn wants_entry(&self, index: u64) -> bool {
         index > self.last_reported_entry.get()
+    }
+
+    /// Whether the current host must report its digest after log entry `index`.
+    ///
+    /// The first server to apply an entry always does, because recoveries and restores can end at any entry. The others do
+    /// after their first entry since a start, and then at regular intervals, because digests are expensive.
+    pub(crate) fn wants_digest(&self, index: u64) -> bool {
+        let observed = self.observed.borrow();
+        let is_first = observed.values().all(|server| server.highest_applied < Some(index));
+        let is_new_process = observed.get(&self.current.get()).is_none_or(|server| !server.has_reported_digest);
+        is_first || is_new_process || index.is_multiple_of(DIGEST_INTERVAL)
     }
 
     /// Clears what a host reported about its previous process.
