@@ -109,6 +109,20 @@ impl Overrides {
     }
 }
 
+/// How a seed becomes a plan.
+#[derive(Debug, Args)]
+struct Generator {
+    /// Also generate the situations that are known to fail.
+    #[arg(long)]
+    known_failures: bool,
+}
+
+impl Generator {
+    fn plan(&self, seed: u64) -> Plan {
+        if self.known_failures { Plan::from_seed_with_known_failures(seed) } else { Plan::from_seed(seed) }
+    }
+}
+
 #[expect(clippy::disallowed_methods, reason = "this command runs on the real machine")]
 fn write_file(path: &Path, text: &str) -> Result<()> {
     fs::write(path, text).with_context(|| path.display().to_string())

@@ -12,7 +12,7 @@ use restante_sim::run::run;
 use restante_sim::search::failure_kind::symptom;
 use restante_sim::search::stats::cpu_time;
 
-use super::{Overrides, now, trace_output, write_file};
+use super::{Generator, Overrides, now, trace_output, write_file};
 
 /// Generate a plan from a seed and run it.
 #[derive(Debug, Args)]
@@ -20,6 +20,8 @@ pub(super) struct Run {
     /// The seed to generate the plan from.
     #[arg(long)]
     seed: u64,
+    #[command(flatten)]
+    generator: Generator,
     #[command(flatten)]
     overrides: Overrides,
     #[command(flatten)]
@@ -42,7 +44,7 @@ pub(super) struct Outputs {
 
 impl Run {
     pub(super) fn execute(self) -> Result<u8> {
-        let plan = self.overrides.apply(&Plan::from_seed(self.seed))?;
+        let plan = self.overrides.apply(&self.generator.plan(self.seed))?;
         if self.plan {
             write!(io::stdout().lock(), "{plan}")?;
             return Ok(0);

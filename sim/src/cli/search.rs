@@ -16,7 +16,7 @@ use restante_sim::search::stats::{RunSummary, SearchStats};
 use restante_sim::trace::coverage::PROBES;
 use restante_sim::verdict::counted;
 
-use super::{Interrupt, Overrides, deadline, now, read_plan, write_file};
+use super::{Generator, Interrupt, Overrides, deadline, now, read_plan, write_file};
 
 /// Run many seeds in parallel and stop at the first failure.
 ///
@@ -39,6 +39,8 @@ pub(super) struct Search {
     /// Run this plan under each seed, instead of generating one.
     #[arg(long, value_name = "FILE")]
     plan: Option<PathBuf>,
+    #[command(flatten)]
+    generator: Generator,
     #[command(flatten)]
     overrides: Overrides,
     /// Write the whole coverage report to this file.
@@ -98,7 +100,7 @@ impl Search {
         };
         let base = self.plan.as_deref().map(read_plan).transpose()?;
         let run_seed = |&seed: &u64| {
-            let plan = base.clone().map_or_else(|| Plan::from_seed(seed), |base| Plan { seed, ..base });
+            let plan = base.clone().map_or_else(|| self.generator.plan(seed), |base| Plan { seed, ..base });
             Ok(RunSummary::measure(&self.overrides.apply(&plan)?, &Cluster))
         };
         let seeds = self.seeds.from..self.seeds.to.unwrap_or(u64::MAX);

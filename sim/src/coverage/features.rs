@@ -1,6 +1,7 @@
 //! Decides from a history which features have really taken effect.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use restante_model::{Cause, Event, Removal, Role};
@@ -13,16 +14,17 @@ use restante_proto::request::query::{Query, QueueLimit};
 use restante_proto::security::access::AccessChange;
 use restante_proto::{ErrorCode, NamespaceId, SendOutcome};
 
-use crate::history::{Action, Call, Closing, Failure, History, Observation, Reply, Settle};
-use crate::plan::{Feature, GREEDY};
+use crate::history::{Action, Applied, Call, Closing, Failure, History, Observation, Reply, Settle};
+use crate::plan::{BYSTANDER, Feature, GREEDY};
 
 /// A consumer is slow if it takes this long to ask for its next message.
 const SLOW: Duration = Duration::from_millis(100);
 
 /// Whether `feature` took effect in `history`, whose successful calls are `succeeded`.
 pub(super) fn has_occurred(feature: Feature, history: &History, succeeded: &[&Call]) -> bool {
+    let is_scripted = |it: &&Arc<Applied>| [GREEDY, BYSTANDER].iter().any(|name| it.state.namespace_id(name).is_some());
     let (before, with_tenants) =
-        history.ledger.split_at(history.ledger.iter().take_while(|it| it.state.namespace_id(GREEDY).is_none()).count());
+        history.ledger.split_at(history.ledger.iter().take_while(|it| !is_scripted(it)).count());
     let event = |is: fn(&Event) -> bool| before.iter().flat_map(|it| &it.steps).flat_map(|it| &it.events).any(is);
     let commands = || {
         let causes = before.iter().flat_map(|it| &it.steps).map(|step| &step.cause);

@@ -1,6 +1,6 @@
 //! The features and protocols that a plan switches on, each independently of the others.
 
-use strum::{Display, EnumString, VariantArray};
+use strum::{Display, VariantArray};
 
 /// The name of the namespace, and of the user, that takes all it can in [`Feature::GreedyTenant`].
 pub(crate) const GREEDY: &str = "greedy";
@@ -8,7 +8,7 @@ pub(crate) const GREEDY: &str = "greedy";
 pub(crate) const MODEST: &str = "modest";
 
 /// A group of operations, options or client behaviours that the workload draws only if it is on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display, EnumString, VariantArray)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display, VariantArray)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Feature {
     /// Queues, their consumers and their leases.
@@ -87,8 +87,24 @@ pub enum Feature {
     Amqp,
 }
 
+/// The queues and routes of a typical application. Random operations rarely build one in a few seconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display, VariantArray)]
+#[strum(serialize_all = "kebab-case")]
+pub enum Topology {
+    /// A queue with few attempts, results and a dead-letter queue.
+    JobQueue,
+    /// A topic that feeds two queues. One holds publishers back when it is full, and the other skips messages.
+    Telemetry,
+    /// An AMQP queue whose rejected messages wait in a queue with a TTL, and then return.
+    RetryLoop,
+    /// AMQP queues with TTLs that pass a message on until it reaches a quorum queue, as Celery's countdowns do.
+    DelayLevels,
+    /// An AMQP topic exchange with two limited queues and an alternate exchange.
+    FanOut,
+}
+
 /// How a client talks to the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display, EnumString)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Protocol {
     /// The Rust client library.

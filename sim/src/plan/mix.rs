@@ -36,6 +36,7 @@ mix! {
     /// stalled connections. Needs a `socket_buffer` of at most 32 KiB.
     slow_clients = 0, 0..=1;
     /// If 1, the clients share very few names, and their timers are short, so that operations on one object coincide.
+    /// After the faults, they prove service over one protocol only.
     dense = 0, 0..=1;
     /// If 1, consumers often make a second call during a settlement, or right after it.
     overlaps = 0, 0..=1;

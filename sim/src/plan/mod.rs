@@ -26,6 +26,7 @@ mod bound;
 mod fault;
 mod features;
 mod mix;
+mod neighbour;
 mod parse;
 mod swarm;
 #[cfg(test)]
@@ -44,9 +45,11 @@ pub use self::fault::{
     ClockFault, Directory, DiskFault, Fault, Files, FilterAction, Groups, HostFault, Interval, LEADER, MembershipFault,
     NetworkFault, Operation, Rate, Selector, StoreFault,
 };
-pub use self::features::{Feature, Protocol};
+pub use self::features::{Feature, Protocol, Topology};
 pub(crate) use self::features::{GREEDY, MODEST};
 pub use self::mix::Mix;
+pub(crate) use self::neighbour::BYSTANDER;
+pub use self::neighbour::{Neighbour, Shared, Trouble};
 pub use self::parse::ParsePlanError;
 
 /// True UTC at the start of every run, in Unix milliseconds: 2026-01-01T00:00:00Z.
@@ -94,6 +97,10 @@ pub struct Plan {
     pub features: BTreeSet<Feature>,
     /// The protocols that clients use. Never empty.
     pub protocols: BTreeSet<Protocol>,
+    /// The objects of an application that exist before the first operation.
+    pub topology: Option<Topology>,
+    /// The neighbour beside which an application runs its jobs after the faults. It needs [`Feature::Users`].
+    pub neighbour: Option<Neighbour>,
     /// Number of operations, which are spread over the safety phase and dealt out to the clients in turn.
     pub operations: u32,
     /// The operations that are left out, numbered from 0. Written as numbers and inclusive ranges: `3..17 20`.
@@ -142,6 +149,8 @@ impl Default for Plan {
             clients: 4,
             features: BTreeSet::new(),
             protocols: [Protocol::Library].into(),
+            topology: None,
+            neighbour: None,
             operations: 200,
             skip: BTreeSet::new(),
             payload: 16..=400,
@@ -291,6 +300,9 @@ impl Plan {
                 self.core.join(" ")
             ));
         }
+        if let Some(neighbour) = self.neighbour.filter(|_| !self.has(Feature::Users)) {
+            warnings.push(format!("`neighbour {neighbour}` is ignored: it needs the feature `users`"));
+        }
         for interval in &self.faults {
             let needs_server = matches!(interval.fault, Fault::Disk(_) | Fault::Membership(_));
             let is_known = |host: &String| {
@@ -328,6 +340,8 @@ impl fmt::Display for Plan {
         writeln!(f, "clients {}", self.clients)?;
         write_list(f, "features", &self.features)?;
         write_list(f, "protocols", &self.protocols)?;
+        write_list(f, "topology", self.topology)?;
+        write_list(f, "neighbour", self.neighbour)?;
         writeln!(f, "operations {}", self.operations)?;
         let skip = Vec::from_iter(self.skip.iter().copied());
         let runs = skip.chunk_by(|one, next| one + 1 == *next).map(|run| match run {

@@ -15,9 +15,9 @@ const OPERATIONS_MAX: u32 = 100_000;
 const CLIENTS_MAX: u32 = 1_000;
 
 /// The settings apart from those of the mix, for error messages.
-const SETTINGS: &str = "seed servers spares voters zones clients features protocols operations skip payload \
-    payload-cache retain-entries segment-bytes cache-bytes election-timeout latency blocking-delay sync-time tick \
-    duration core";
+const SETTINGS: &str = "seed servers spares voters zones clients features protocols topology neighbour operations \
+    skip payload payload-cache retain-entries segment-bytes cache-bytes election-timeout latency blocking-delay \
+    sync-time tick duration core";
 
 /// A syntax or range error in plan text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -76,6 +76,8 @@ impl Plan {
             "features" => self.features = variants(rest)?,
             "protocols" if rest.is_empty() => return Err("expected at least one protocol".to_owned()),
             "protocols" => self.protocols = variants(rest)?,
+            "topology" => self.topology = Some(variant(rest)?),
+            "neighbour" => self.neighbour = Some(rest.parse()?),
             "operations" => self.operations = operation(rest)?,
             "skip" => {
                 for word in rest.split_whitespace() {
@@ -117,18 +119,23 @@ impl Plan {
 }
 
 /// Parses the names of features or protocols, or `all`.
-fn variants<T: VariantArray + FromStr + ToString + Copy + Ord>(text: &str) -> Result<BTreeSet<T>, String> {
+fn variants<T: VariantArray + ToString + Copy + Ord>(text: &str) -> Result<BTreeSet<T>, String> {
     if text == "all" {
         return Ok(T::VARIANTS.iter().copied().collect());
     }
-    let known = || T::VARIANTS.iter().map(T::to_string).collect::<Vec<_>>().join(" ");
-    let parse = |word: &str| {
-        word.parse()
-            .ok()
-            .filter(|it| T::VARIANTS.contains(it))
-            .ok_or_else(|| format!("unknown `{word}`: expected `all` or some of `{}`", known()))
-    };
+    let parse =
+        |word| variant(word).map_err(|_| format!("unknown `{word}`: expected `all` or some of `{}`", known::<T>()));
     text.split_whitespace().map(parse).collect()
+}
+
+/// Parses the name of one variant.
+pub(super) fn variant<T: VariantArray + ToString + Copy>(word: &str) -> Result<T, String> {
+    let found = T::VARIANTS.iter().find(|it| it.to_string() == word);
+    found.copied().ok_or_else(|| format!("unknown `{word}`: expected one of `{}`", known::<T>()))
+}
+
+fn known<T: VariantArray + ToString>() -> String {
+    T::VARIANTS.iter().map(T::to_string).collect::<Vec<_>>().join(" ")
 }
 
 fn operation(text: &str) -> Result<u32, String> {

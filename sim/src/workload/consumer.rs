@@ -165,7 +165,8 @@ impl Task {
     ) {
         let mut next = match &consumer.source {
             Some(Source::Inbox { client, .. }) if client.as_str() == PIPELINE => Some(self.pipeline_step()),
-            _ => self.answer(&connection, &delivery).await,
+            _ if self.is_in_faults() => self.answer(&connection, &delivery).await,
+            source => self.misbehave(source.as_ref(), &delivery).await,
         };
         if matches!(consumer.source, Some(Source::Topic { cursor: None, .. })) {
             return;
@@ -296,7 +297,7 @@ impl Task {
 
     /// Mostly replies to a request: at once, or with the settlement that it returns.
     async fn answer(&mut self, connection: &Arc<Connection>, request: &Delivery) -> Option<Settle> {
-        if !(self.is_in_faults() && self.uses(Feature::Requests, 0.9)) {
+        if !self.uses(Feature::Requests, 0.9) {
             return None;
         }
         let (to, reply) = self.draw(connection.namespace(), |draw| draw.reply(request))?;

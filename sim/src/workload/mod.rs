@@ -5,9 +5,11 @@
 //! operation `draw`s an action and runs it over a [transport](crate::transport). When the faults end, the `stages`
 //! show that the cluster serves and has lost nothing.
 //!
-//! Calls are only journaled, for the checkers to judge. The exception is the `probes` of single servers.
+//! Calls are only journaled, for the checkers to judge. The exceptions are the `probes` of single servers, and the
+//! `bystander`.
 
 mod amqp;
+mod bystander;
 mod connection;
 mod consumer;
 mod draw;
@@ -18,6 +20,7 @@ mod stages;
 mod swarm;
 mod task;
 mod tenants;
+mod topology;
 
 use std::time::Duration;
 

@@ -40,7 +40,8 @@ const SETTLE_TIME: Duration = Duration::from_millis(400);
 /// after this many attempts.
 const ATTEMPTS: usize = 4;
 
-fn report(guarantee: Guarantee, text: String) {
+/// Fails the run after the current step.
+pub(super) fn report(guarantee: Guarantee, text: String) {
     let violation = Violation::new(guarantee, text).at(elapsed());
     context::with(|run| run.report_violation(violation));
 }

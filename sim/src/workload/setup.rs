@@ -10,15 +10,15 @@ use restante_proto::messaging::sharing::Address;
 use restante_proto::request::operation::Operation;
 use restante_proto::security::access::{ADMIN, AccessChange, MONITOR};
 use restante_proto::security::auth::DEFAULT_NAMESPACE;
-use restante_proto::{Name, NamespaceId};
+use restante_proto::{FeatureLevel, Name, NamespaceId};
 use restante_runtime as runtime;
 
 use super::connection::{Connection, Slot};
 use super::draw::Draw;
-use super::name;
 use super::task::{Task, until};
+use super::{admin_login, name, topology};
 use crate::history::{Action, Failure, Journal};
-use crate::plan::{Feature, Plan};
+use crate::plan::{Feature, Plan, Protocol, Topology};
 
 /// Waits until the administrator can log in. A new cluster rejects its token until a server has installed it.
 pub(crate) async fn wait_for_admin_token(plan: &Plan, journal: &Journal) {
@@ -36,6 +36,9 @@ impl Task {
             self.spawn(|task| task.set_up_namespace(namespace));
         }
         until(|| self.is_idle()).await;
+        if let Some(topology) = self.plan().topology.filter(|_| self.client.index == 0) {
+            self.set_up_topology(topology).await;
+        }
         // Otherwise the quickest client would find no credentials, and act as the administrator throughout.
         let users = self.client.swarm.users.len() * self.client.swarm.namespaces.len();
         let has_tokens = || !self.plan().has(Feature::Users) || self.model().tokens.size() > users;
@@ -52,6 +55,19 @@ impl Task {
         let objects = self.draw(NamespaceId::DEFAULT, objects);
         for actions in objects.into_iter().skip(self.client.index).step_by(self.plan().clients as usize) {
             self.spawn(|task| task.persist(admin.clone(), actions));
+        }
+        Some(())
+    }
+
+    /// Creates `topology` in the namespace that gets most of the traffic.
+    async fn set_up_topology(&mut self, topology: Topology) -> Option<()> {
+        let namespace = self.client.swarm.namespaces[0].clone();
+        // The HTTP routes for declarations are not simulated.
+        let login = admin_login(self.plan(), Protocol::Library, &namespace);
+        let admin = self.connection(Slot::Admin(namespace), Some(login)).await?;
+        if self.model().feature_level >= FeatureLevel::V0_3 {
+            let operations = self.draw(admin.namespace(), |draw| topology::operations(topology, draw));
+            self.fork().persist(admin, operations.into_iter().map(Action::Operate).collect()).await;
         }
         Some(())
     }

@@ -12,7 +12,7 @@ use restante_proto::request::operation::Operation;
 use restante_proto::request::query::{Query, QueueLimit};
 use restante_proto::security::access::{AccessChange, NamespaceQuota, NamespaceQuotas};
 use restante_proto::security::auth::DEFAULT_NAMESPACE;
-use restante_proto::{Name, NamespaceId, Offset, Quotas, limits};
+use restante_proto::{FeatureLevel, Name, NamespaceId, Offset, Quotas, limits};
 use restante_runtime as runtime;
 
 use super::connection::Connection;
@@ -22,7 +22,7 @@ use crate::checkers::timing::schedules::Occurrences;
 use crate::history::{Action, Closing, Failure, Message, Observation, Outcome, Reply, SessionOptions, Source, Stage};
 use crate::plan::{Feature, Protocol};
 
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Number of queries that the final comparison asks at once.
 const QUERIES_IN_FLIGHT: usize = 16;
 /// A queue whose rate limit allows fewer leases per second could not be drained within a stage.
@@ -193,8 +193,11 @@ impl Task {
 
     /// Starts to prove a send and its delivery over this client's share of the protocols.
     fn prove_service(&mut self, stage: Stage) {
-        let protocols = self.plan().protocols.clone().into_iter();
-        for protocol in protocols.skip(self.client.index).step_by(self.plan().clients as usize) {
+        let mut protocols = Vec::from_iter(self.plan().protocols.iter().copied());
+        if self.plan().mix.dense > 0 {
+            protocols = vec![protocols[self.plan().seed as usize % protocols.len()]];
+        }
+        for protocol in protocols.into_iter().skip(self.client.index).step_by(self.plan().clients as usize) {
             self.spawn(|mut task| async move {
                 let admin = task.admin(DEFAULT_NAMESPACE).await;
                 let inbox = name(&format!("{stage:?}-{protocol}"));
@@ -268,6 +271,12 @@ impl Task {
             self.insist(&admin, Action::Operate(Operation::Access(delete))).await;
         }
         self.close_all().await;
+        // A server that has not restarted since an `old-release` fault keeps the level down.
+        let has_routing = self.model().feature_level >= FeatureLevel::V0_3;
+        if let Some(neighbour) = self.plan().neighbour.filter(|_| has_routing && self.plan().has(Feature::Users)) {
+            self.run_bystander(neighbour).await;
+            self.close_all().await;
+        }
         if self.plan().has(Feature::GreedyTenant) {
             self.run_tenants().await;
             self.close_all().await;

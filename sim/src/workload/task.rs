@@ -43,6 +43,8 @@ pub(super) struct Client {
     pub running: AtomicUsize,
     /// Whether its AMQP application has yet to finish.
     pub runs_amqp: AtomicBool,
+    /// Whether the jobs of the plan's neighbour go wrong at present.
+    pub has_troubled_neighbour: AtomicBool,
 }
 
 /// A sequence of calls with its own RNG.
@@ -66,7 +68,18 @@ impl Task {
         let connections = Default::default();
         let running = Default::default();
         let runs_amqp = Default::default();
-        let client = Arc::new(Client { ctx, index, swarm, connector, slots, connections, running, runs_amqp });
+        let has_troubled_neighbour = Default::default();
+        let client = Arc::new(Client {
+            ctx,
+            index,
+            swarm,
+            connector,
+            slots,
+            connections,
+            running,
+            runs_amqp,
+            has_troubled_neighbour,
+        });
         Self { client, operation: None, rng, labels: Arc::new((u64::from(block) * LABELS).into()) }
     }
 

@@ -64,14 +64,14 @@ impl Task {
         Some(())
     }
 
-    async fn change_access(&mut self, admin: &Arc<Connection>, change: AccessChange) {
+    /// Repeats a change until it is answered.
+    pub async fn change_access(&mut self, admin: &Arc<Connection>, change: AccessChange) {
         self.insist(admin, Action::Operate(Operation::Access(change))).await;
     }
 
     /// Creates a tenant and connects as it. A user has every permission but `admin`.
     async fn add_tenant(&mut self, admin: &Arc<Connection>, tenant: &str, is_user: bool) -> Option<Arc<Connection>> {
         let namespace = name(if is_user { GREEDY } else { tenant });
-        let user = name(tenant);
         let mut login = self.draw_login(&Slot::Admin(namespace.clone()), None);
         if self.model().namespace_id(&namespace).is_none() {
             self.change_access(admin, AccessChange::CreateNamespace { namespace, quotas: Vec::new() }).await;
@@ -83,15 +83,24 @@ impl Task {
                 let kinds = self.draw(admin.namespace(), |draw| draw.kinds(action));
                 permissions.extend(kinds.into_iter().map(|kind| Permission::on_all(action, kind)));
             }
-            self.change_access(&admin, AccessChange::CreateRole { role: user.clone(), permissions }).await;
-            self.change_access(&admin, AccessChange::CreateUser { user: user.clone(), roles: vec![user.clone()] })
-                .await;
-            let create = Action::CreateToken { user, description: String::new(), expires_at: None };
-            let Ok(Reply::Token(token)) = self.insist(&admin, create).await? else { return None };
-            login.credentials = Some(Credentials::Token(token));
+            login.credentials = Some(self.add_user(&admin, name(tenant), permissions).await?);
             login.namespace = None;
         }
         self.connect(login, None).await
+    }
+
+    /// Creates a user with a role of the same name, and returns its token.
+    pub async fn add_user(
+        &mut self,
+        admin: &Arc<Connection>,
+        user: Name,
+        permissions: Vec<Permission>,
+    ) -> Option<Credentials> {
+        self.change_access(admin, AccessChange::CreateRole { role: user.clone(), permissions }).await;
+        self.change_access(admin, AccessChange::CreateUser { user: user.clone(), roles: vec![user.clone()] }).await;
+        let create = Action::CreateToken { user, description: String::new(), expires_at: None };
+        let Ok(Reply::Token(token)) = self.insist(admin, create).await? else { return None };
+        Some(Credentials::Token(token))
     }
 
     /// Users share either the storage of the cluster or the quota of their namespace.

@@ -5,6 +5,7 @@
 
 mod amqp_checker;
 mod backup;
+mod bystanders;
 mod checkers;
 mod cluster;
 mod cost;

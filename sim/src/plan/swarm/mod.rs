@@ -1,10 +1,14 @@
 //! Generates a plan from a seed, using swarm testing: each feature, protocol and kind of fault is switched on
 //! independently, with a probability that the seed draws. Sparse plans go deep, and dense ones cover the pairs.
 //!
-//! The fault phase starts with [`RANDOM_FAULTS_MS`] of random `faults` and constructed `situations`. In most plans, one
-//! outage follows that is longer than the liveness bound.
+//! There are two kinds of seed:
+//!
+//! * A **feature seed** is short. It has one or three servers, and dense traffic with a `focus`.
+//! * A **cluster seed** has few clients, and [`RANDOM_FAULTS_MS`] of random `faults` and constructed `situations`. In most,
+//!   one outage follows that is longer than the liveness bound.
 
 mod faults;
+mod focus;
 mod object_store;
 mod settings;
 mod situations;
@@ -14,67 +18,82 @@ use std::collections::BTreeSet;
 use rand::RngExt;
 use strum::VariantArray;
 
-use super::{Fault, Feature, Interval, Millis, Plan, Protocol};
+use super::{Fault, Feature, Interval, Millis, Neighbour, Plan, Protocol};
 use crate::rng::{SeededRng, seeded_rng};
 
 /// The length of the part of the fault phase in which faults overlap freely.
 const RANDOM_FAULTS_MS: u64 = 9000;
 
-/// The label of a step's own RNG, the share of the seeds that take the step, and what it does to the plan.
-type Step = (&'static str, f64, fn(&mut Plan, &mut SeededRng));
+/// The share of the seeds that are feature seeds.
+const FEATURE_SEED_SHARE: f64 = 0.6;
+
+/// The label of a step's own RNG, the shares of the cluster seeds and of the feature seeds that take the step, and what it does
+/// to the plan.
+type Step = (&'static str, [f64; 2], fn(&mut Plan, &mut SeededRng));
 
 /// Later steps may depend on what earlier ones have drawn. Changing a label changes the plan of every seed.
 const STEPS: &[Step] = &[
-    ("cluster", 1.0, settings::cluster),
-    ("non-voters", 0.2, settings::non_voters),
-    ("workload", 1.0, workload),
-    ("dense traffic", 0.3, dense_traffic),
-    ("overlaps", 0.5, |plan, _| plan.mix.overlaps = 1),
-    ("deploys", 0.6, |plan, _| plan.mix.deploys = 1),
-    ("relays", 0.3, |plan, _| plan.mix.relays = 1),
-    ("acls", 0.5, |plan, _| plan.mix.acls = 1),
-    ("delays", 1.0, settings::delays),
-    ("short timeouts", 0.25, settings::short_timeouts),
-    ("storage", 1.0, settings::storage),
-    ("slow cold reads", 0.1, settings::slow_cold_reads),
-    ("limits", 1.0, settings::limits),
-    ("quotas", 0.7, settings::quotas),
-    ("unusual network", 0.25, settings::unusual_network),
-    ("largest payloads", 0.01, settings::largest_payloads),
-    ("idle period", 0.02, settings::idle_period),
-    ("faults", 1.0, faults::draw),
-    ("damaged cold reads", 0.14, situations::damaged_cold_reads),
-    ("full disk", 0.06, situations::full_disk),
-    ("lagging follower", 0.3, situations::lagging_follower),
-    ("deposed leader", 0.2, situations::deposed_leader),
-    ("aborted join", 0.1, situations::aborted_join),
-    ("late answers", 0.2, situations::late_answers),
-    ("flapping connections", 0.15, situations::flapping_connections),
-    ("disturbed bootstrap", 0.12, situations::disturbed_bootstrap),
-    ("lost voter", 0.5, situations::lost_voter),
-    ("upgrade", 0.25, situations::upgrade),
-    ("work limit", 0.33, settings::work_limit),
-    ("follow-ups", 0.35, situations::follow_ups),
-    ("object store", 0.3, object_store::draw),
-    ("space", 1.0, settings::space_for_full_disks),
+    ("cluster", [1.0, 0.0], settings::cluster),
+    ("small cluster", [0.0, 1.0], settings::small_cluster),
+    ("odd hosts", [1.0, 1.0], settings::odd_hosts),
+    ("non-voters", [0.25, 0.0], settings::non_voters),
+    ("workload", [1.0, 1.0], workload),
+    ("amqp", [0.25, 0.0], |plan, _| _ = plan.features.insert(Feature::Amqp)),
+    ("focus", [0.0, 1.0], focus::features),
+    ("topology", [0.3, 0.7], focus::topology),
+    ("overlaps", [0.5, 0.0], |plan, _| plan.mix.overlaps = 1),
+    ("deploys", [0.6, 0.6], |plan, _| plan.mix.deploys = 1),
+    ("relays", [0.3, 0.3], |plan, _| plan.mix.relays = 1),
+    ("acls", [0.5, 0.5], |plan, _| plan.mix.acls = 1),
+    ("delays", [1.0, 1.0], settings::delays),
+    ("short timeouts", [0.25, 0.25], settings::short_timeouts),
+    ("storage", [1.0, 1.0], settings::storage),
+    ("slow cold reads", [0.1, 0.1], settings::slow_cold_reads),
+    ("limits", [1.0, 1.0], settings::limits),
+    ("quotas", [0.7, 0.7], settings::quotas),
+    ("unusual network", [0.25, 0.0], settings::unusual_network),
+    ("largest payloads", [0.02, 0.0], settings::largest_payloads),
+    ("idle period", [0.02, 0.02], settings::idle_period),
+    ("faults", [1.0, 1.0], faults::draw),
+    ("damaged cold reads", [0.14, 0.0], situations::damaged_cold_reads),
+    ("full disk", [0.06, 0.06], situations::full_disk),
+    ("lagging follower", [0.3, 0.3], situations::lagging_follower),
+    ("deposed leader", [0.2, 0.2], situations::deposed_leader),
+    ("aborted join", [0.1, 0.0], situations::aborted_join),
+    ("late answers", [0.2, 0.2], situations::late_answers),
+    ("flapping connections", [0.15, 0.15], situations::flapping_connections),
+    ("disturbed bootstrap", [0.12, 0.0], situations::disturbed_bootstrap),
+    ("lost voter", [0.5, 0.0], situations::lost_voter),
+    ("upgrade", [0.25, 0.25], situations::upgrade),
+    ("work limit", [0.33, 0.33], settings::work_limit),
+    ("follow-ups", [0.35, 0.35], situations::follow_ups),
+    ("object store", [0.3, 0.3], object_store::draw),
+    ("space", [1.0, 1.0], settings::space_for_full_disks),
     // Faults excuse delays, so only a run without them shows a missed wake-up.
-    ("no faults", 0.35, |plan, _| plan.faults.retain(|_| plan.mix.dense == 0)),
-    ("outage", 0.6, situations::outage),
-    ("core", 0.5, situations::core),
-    ("slow disks", 0.03, situations::slow_disks),
-    ("amqp", 0.25, |plan, _| _ = plan.features.insert(Feature::Amqp)),
+    ("no faults", [0.0, 0.35], |plan, _| plan.faults.clear()),
+    ("outage", [0.6, 0.0], situations::outage),
+    ("core", [0.5, 0.0], situations::core),
+    ("slow disks", [0.04, 0.0], situations::slow_disks),
+    ("neighbour", [0.0, 0.08], focus::neighbour),
 ];
 
-/// The features that are drawn together. Later ones have a step of their own, so that they change no other plan.
+/// The features that are drawn together. Later ones are expensive, and have a step of their own.
 const JOINT_FEATURES: &[Feature] = Feature::VARIANTS.split_at(Feature::Amqp as usize).0;
 
 impl Plan {
-    /// Generates the plan for `seed`.
+    /// Generates the plan for `seed`. It has none of the [`Neighbour::KNOWN_FAILURES`].
     pub fn from_seed(seed: u64) -> Self {
+        let plan = Self::from_seed_with_known_failures(seed);
+        Self { neighbour: plan.neighbour.filter(|it| !Neighbour::KNOWN_FAILURES.contains(it)), ..plan }
+    }
+
+    /// Like [`Self::from_seed`], but the plan may have a situation that is known to fail.
+    pub fn from_seed_with_known_failures(seed: u64) -> Self {
         let mut plan = Self { seed, election_timeout: None, duration: Millis(RANDOM_FAULTS_MS), ..Self::default() };
-        for (label, share, step) in STEPS {
+        let is_feature_seed = seeded_rng(seed, "plan: kind").random_bool(FEATURE_SEED_SHARE);
+        for (label, shares, step) in STEPS {
             let mut rng = seeded_rng(seed, &format!("plan: {label}"));
-            if rng.random_bool(*share) {
+            if rng.random_bool(shares[usize::from(is_feature_seed)]) {
                 step(&mut plan, &mut rng);
             }
         }
@@ -106,38 +125,9 @@ fn workload(plan: &mut Plan, rng: &mut SeededRng) {
     plan.protocols.insert(pick(rng, Protocol::VARIANTS));
     // The library has the most operations, and is the only client that is itself under test.
     plan.protocols.extend(rng.random_bool(0.3).then_some(Protocol::Library));
-    plan.clients = rng.random_range(2..=4);
-    plan.operations = rng.random_range(100..=260);
+    plan.clients = pick(rng, &[1, 1, 2, 2, 3, 4]);
+    plan.operations = plan.clients * rng.random_range(40..=70);
     plan.payload = rng.random_range(0..=64)..=pick(rng, &[64, 400, 400, 400, 2000, 4000, 20_000]);
-}
-
-/// Spends many operations, about 5 ms apart, on one feature and the few that it needs or meets.
-fn dense_traffic(plan: &mut Plan, rng: &mut SeededRng) {
-    use Feature::{
-        AccessChanges, AckAndSend, Families, Groups, Jobs, LastValues, MessageGroups, QueueLimits, Queues, Retention,
-        Topics, Users, Wills, Workers,
-    };
-    let focus = pick(rng, JOINT_FEATURES);
-    let needed: &[Feature] = match focus {
-        Jobs | QueueLimits | MessageGroups | Workers => &[Queues],
-        Feature::Releases => &[Queues, Feature::Schedules],
-        Feature::Tasks | Feature::Dependencies => &[Queues, Jobs, Feature::Retries],
-        Families | Retention => &[Topics, Retention],
-        Wills | LastValues | Groups => &[Topics, Queues],
-        AccessChanges => &[Users, Queues],
-        _ => pick(rng, &[&[][..], &[Queues], &[Queues, Jobs], &[Topics, Retention, AckAndSend]]),
-    };
-    plan.features.retain(|_| rng.random_bool(0.25));
-    plan.features.extend(needed.iter().chain([&focus]));
-    let is_mqtt = matches!(focus, Wills | LastValues | Groups);
-    plan.protocols.retain(|_| rng.random_bool(0.4));
-    plan.protocols.insert(if is_mqtt { pick(rng, &[Protocol::Mqtt3, Protocol::Mqtt5]) } else { Protocol::Library });
-    plan.mix.dense = 1;
-    plan.mix.overlaps = 1;
-    plan.clients = 4;
-    plan.operations = rng.random_range(300..=500);
-    plan.duration = Millis(1000 + 5 * u64::from(plan.operations));
-    plan.payload = 0..=400.min(*plan.payload.end());
 }
 
 /// Includes each variant with the same probability, which is one of `densities`.

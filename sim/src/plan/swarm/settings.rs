@@ -17,12 +17,20 @@ fn vary(rng: &mut SeededRng, setting: &mut u64, chance: f64, values: &[u64]) {
 
 pub(super) fn cluster(plan: &mut Plan, rng: &mut SeededRng) {
     let count = match rng.random_range(0..100) {
-        0..12 => 1,
-        12..80 => 3,
-        80..97 => 5,
+        0..4 => 1,
+        4..68 => 3,
+        68..96 => 5,
         _ => 7,
     };
     plan.servers = ('a'..).take(count).map(String::from).collect();
+}
+
+/// One server is cheapest. Three show whether a feature survives forwarding, elections and snapshots.
+pub(super) fn small_cluster(plan: &mut Plan, rng: &mut SeededRng) {
+    plan.servers = ('a'..).take(pick(rng, &[1, 3])).map(String::from).collect();
+}
+
+pub(super) fn odd_hosts(plan: &mut Plan, rng: &mut SeededRng) {
     vary(rng, &mut plan.mix.port_change, 0.15, &[20, 50, 100]);
     vary(rng, &mut plan.mix.odd_settings, 0.4, &[20, 50, 100]);
     vary(rng, &mut plan.mix.mismatched_quotas, 0.2, &[1]);
@@ -127,9 +135,6 @@ pub(super) fn quotas(plan: &mut Plan, rng: &mut SeededRng) {
 
 /// Draws one way in which the network differs from a LAN with small messages, and a load that it can carry.
 pub(super) fn unusual_network(plan: &mut Plan, rng: &mut SeededRng) {
-    if plan.mix.dense > 0 {
-        return;
-    }
     let Mix { socket_buffer, max_pending_bytes, producer_idle_ms, inbox_bytes, .. } = Mix::default();
     // On a slow network, a short idle timeout would close the producer during every send.
     plan.mix = Mix { socket_buffer, max_pending_bytes, producer_idle_ms, inbox_bytes, ..plan.mix.clone() };
@@ -169,7 +174,6 @@ pub(super) fn unusual_network(plan: &mut Plan, rng: &mut SeededRng) {
 
 /// Sends a few payloads at the default or the highest limit of the product. Each is expensive, so there are few operations.
 pub(super) fn largest_payloads(plan: &mut Plan, rng: &mut SeededRng) {
-    plan.mix.dense = 0;
     plan.mix.max_payload = pick(rng, &[PAYLOAD_BYTES_DEFAULT as u64, PAYLOAD_BYTES_MAX as u64]);
     let Mix { socket_buffer, client_bandwidth, slow_clients, .. } = Mix::default();
     plan.mix = Mix { socket_buffer, client_bandwidth, slow_clients, large_payloads: 150, ..plan.mix.clone() };

@@ -257,7 +257,7 @@ pub(super) fn follow_ups(plan: &mut Plan, rng: &mut SeededRng) {
 /// Extends the fault phase by one fault that outlasts the liveness bound, so that waiting for its end fails the run.
 pub(super) fn outage(plan: &mut Plan, rng: &mut SeededRng) {
     let bound = plan.liveness_bound().as_millis() as u64;
-    if bound > OUTAGE_BOUND_MAX_MS || plan.mix.dense > 0 {
+    if bound > OUTAGE_BOUND_MAX_MS {
         return;
     }
     if plan.election_timeout.is_none() && rng.random_bool(0.2) {
@@ -303,7 +303,7 @@ fn slow_majority(plan: &mut Plan, rng: &mut SeededRng) {
 /// Replaces the faults with syncs of seconds on all disks or some, for longer than a client may go without progress. The
 /// leader often fails meanwhile.
 pub(super) fn slow_disks(plan: &mut Plan, rng: &mut SeededRng) {
-    if plan.mix.dense > 0 || plan.servers.len() > 5 || !plan.has_fast_links() || plan.mix.large_payloads > 0 {
+    if plan.servers.len() > 5 || !plan.has_fast_links() || plan.mix.large_payloads > 0 {
         return;
     }
     let sync_ms = pick(rng, &[600, 1200, 1200, 2200, 3500, 5000]);

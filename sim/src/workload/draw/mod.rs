@@ -44,6 +44,7 @@ use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use restante_model::Model;
 use restante_proto::{NamespaceId, Timestamp};
 
+pub(super) use self::routing::{DECLARED_QUEUES, EXCHANGES};
 use super::swarm::Swarm;
 use crate::history::{Action, Call, History, Observation};
 use crate::plan::{EPOCH_MS, Feature, Plan};

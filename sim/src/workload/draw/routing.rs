@@ -17,10 +17,11 @@ use super::Draw;
 use crate::history::{Message, amqp};
 use crate::plan::Feature::{Amqp, Deletion};
 use crate::workload::name;
+use crate::workload::topology::{number, owned, text};
 
-const EXCHANGES: [&str; 3] = ["jobs", "ann", "retry é"];
+pub(in crate::workload) const EXCHANGES: [&str; 3] = ["jobs", "ann", "retry é"];
 /// The queues that only declarations create. Other protocols use them too once they exist.
-const QUEUES: [&str; 3] = ["jobs.work", "jobs.wait", "annual é"];
+pub(in crate::workload) const DECLARED_QUEUES: [&str; 3] = ["jobs.work", "jobs.wait", "annual é"];
 const KEYS: [&str; 5] = ["eu", "eu", "eu.new", "us.new.1", ""];
 const PATTERNS: [&str; 4] = ["#", "eu.*", "#.new.#", "*"];
 
@@ -74,7 +75,7 @@ impl Draw<'_> {
             let is_free = |holder| connection.is_none_or(|own| own == holder);
             queue.queue.amqp.as_ref().is_some_and(|it| it.exclusive_to.is_none_or(is_free))
         });
-        if queue.starts_with(REPLY_QUEUE_PREFIX) { name(self.pick(&QUEUES)) } else { queue }
+        if queue.starts_with(REPLY_QUEUE_PREFIX) { name(self.pick(&DECLARED_QUEUES)) } else { queue }
     }
 
     /// A change by an AMQP `connection`, or else by an operator.
@@ -83,7 +84,7 @@ impl Draw<'_> {
         let deletion = 1 + self.on(Deletion);
         let queue = self.routed_queue(connection);
         let exchange = self.usually(&EXCHANGES, &["amq.topic", "amq.own"]);
-        let missing = QUEUES.iter().filter(|queue| self.find(Role::Queue, queue).is_none()).count() as u32;
+        let missing = DECLARED_QUEUES.iter().filter(|queue| self.find(Role::Queue, queue).is_none()).count() as u32;
         let (new_queue, declaration) = self.queue_declaration(connection.is_some());
         variant!(self, RoutingChange {
             operator => OpenConnection { server: self.server(), label: Default::default() },
@@ -140,7 +141,7 @@ impl Draw<'_> {
             0 if has_connection => (name(GENERATED_QUEUE_PREFIX), self.chance(0.9)),
             1 if has_connection => (name("jobs.own"), true),
             2 => (self.pick(&self.swarm.queues), false),
-            _ => (name(self.usually(&QUEUES, &["amq.own"])), self.is_odd()),
+            _ => (name(self.usually(&DECLARED_QUEUES, &["amq.own"])), self.is_odd()),
         };
         let declaration = match self.find(Role::Queue, &queue).filter(|_| self.chance(0.85)) {
             Some(found) => found.queue.amqp.as_ref().map(|it| it.declaration.clone()).unwrap_or_default(),
@@ -155,7 +156,6 @@ impl Draw<'_> {
     }
 
     fn queue_arguments(&mut self) -> Arguments {
-        let number = |value: u64| Value::Integer(value as i64);
         let overflows = ["drop-head", "reject-publish", "reject-publish-dlx"];
         let mut all = vec![
             self.maybe(0.3, |it| ("x-message-ttl", number(it.millis()))),
@@ -172,7 +172,7 @@ impl Draw<'_> {
             all.push(self.maybe(0.3, |it| ("x-max-priority", number(it.pick(&[2, 10])))));
         }
         if let Some(exchange) = self.maybe(0.7, Self::published_exchange) {
-            let keys = if exchange.is_empty() { &QUEUES[..] } else { &KEYS };
+            let keys = if exchange.is_empty() { &DECLARED_QUEUES[..] } else { &KEYS };
             all.push(self.maybe(0.7, |it| ("x-dead-letter-routing-key", text(it.pick(keys)))));
             all.push(Some(("x-dead-letter-exchange", Value::Text(exchange))));
         }
@@ -258,12 +258,4 @@ impl Draw<'_> {
         }
         table
     }
-}
-
-fn text(text: &str) -> Value {
-    Value::Text(text.to_owned())
-}
-
-fn owned(arguments: impl IntoIterator<Item = (&'static str, Value)>) -> Arguments {
-    arguments.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
