@@ -12,7 +12,7 @@ pub(super) fn features(plan: &mut Plan, rng: &mut SeededRng) {
     plan.features.retain(|_| rng.random_bool(0.25));
     plan.protocols.retain(|_| rng.random_bool(0.4));
     for _ in 0..rng.random_range(1..=2) {
-        // AMQP is one feature, but has about as much code as a fifth of the others.
+        // AMQP is a whole protocol with its own routing, so it gets more than an equal share.
         let focus = if rng.random_bool(0.15) { Feature::Amqp } else { pick(rng, Feature::VARIANTS) };
         add(plan, rng, focus);
     }
@@ -40,8 +40,12 @@ fn add(plan: &mut Plan, rng: &mut SeededRng, focus: Feature) {
         _ => pick(rng, &[&[][..], &[Queues], &[Queues, Jobs], &[Topics, Retention, AckAndSend]]),
     };
     plan.features.extend(needed.iter().chain([&focus]));
-    let is_mqtt = matches!(focus, Wills | LastValues | Groups);
-    plan.protocols.insert(if is_mqtt { pick(rng, &[Protocol::Mqtt3, Protocol::Mqtt5]) } else { Protocol::Library });
+    let protocols: &[Protocol] = match focus {
+        Wills | LastValues | Groups => &[Protocol::Mqtt3, Protocol::Mqtt5],
+        Workers | Feature::Amqp => &[Protocol::Library],
+        _ => &[Protocol::Library, Protocol::Library, Protocol::Library, Protocol::Http],
+    };
+    plan.protocols.insert(pick(rng, protocols));
 }
 
 /// Starts from a topology that the plan's features use.

@@ -36,7 +36,7 @@ const STEPS: &[Step] = &[
     ("cluster", [1.0, 0.0], settings::cluster),
     ("small cluster", [0.0, 1.0], settings::small_cluster),
     ("odd hosts", [1.0, 1.0], settings::odd_hosts),
-    ("non-voters", [0.25, 0.0], settings::non_voters),
+    ("non-voters", [0.2, 0.0], settings::non_voters),
     ("workload", [1.0, 1.0], workload),
     ("amqp", [0.25, 0.0], |plan, _| _ = plan.features.insert(Feature::Amqp)),
     ("focus", [0.0, 1.0], focus::features),

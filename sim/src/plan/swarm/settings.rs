@@ -18,8 +18,8 @@ fn vary(rng: &mut SeededRng, setting: &mut u64, chance: f64, values: &[u64]) {
 pub(super) fn cluster(plan: &mut Plan, rng: &mut SeededRng) {
     let count = match rng.random_range(0..100) {
         0..4 => 1,
-        4..68 => 3,
-        68..96 => 5,
+        4..64 => 3,
+        64..96 => 5,
         _ => 7,
     };
     plan.servers = ('a'..).take(count).map(String::from).collect();
