@@ -118,7 +118,8 @@ const DENSITIES: [f64; 6] = [0.03, 0.06, 0.1, 0.1, 0.2, 0.4];
 const SPARSE_FAULTS_MAX: usize = 8;
 
 pub(super) fn draw(plan: &mut Plan, rng: &mut SeededRng) {
-    let density = pick(rng, &DENSITIES);
+    // Only five voters survive a removal together with a damaged disk. Few plans have them, so those combine more faults.
+    let density = pick(rng, if plan.fewest_voters() >= 5 { &DENSITIES[3..] } else { &DENSITIES });
     let mut generators: Vec<_> = FAULT_GENERATORS.iter().filter(|_| rng.random_bool(density)).collect();
     // Removals and lost disks draw on the same minority, so neither may always come first.
     generators.shuffle(rng);
