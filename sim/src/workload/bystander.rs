@@ -123,7 +123,7 @@ impl Task {
 
     async fn run_jobs(&mut self, parties: &Parties) -> Result<(), String> {
         // Nothing else advances meanwhile, so a longer wait would fail the stage without naming the neighbour.
-        let patience = self.plan().liveness_bound() / 2;
+        let timeout = self.plan().liveness_bound() / 2;
         let busy = self.start_period();
         let mut jobs = Vec::new();
         for number in 1..=JOBS {
@@ -131,8 +131,8 @@ impl Task {
             if number < SLOTS {
                 self.act_as_neighbour(parties, number == SLOTS - 1).await;
             }
-            let job = runtime::timeout(patience, self.run_job(parties)).await;
-            jobs.push(job.map_err(|_| format!("job {number} of {JOBS} was not done within {patience:.3?}"))?);
+            let job = runtime::timeout(timeout, self.run_job(parties)).await;
+            jobs.push(job.map_err(|_| format!("job {number} of {JOBS} was not done within {timeout:.3?}"))?);
         }
         self.check_period(busy)?;
         let idle = self.start_period();

@@ -62,9 +62,9 @@ impl Native {
     /// The shared socket. If that is closed, this tries the servers until one accepts or rejects the login.
     pub(super) async fn socket(&self) -> Result<Arc<Socket>, Failure> {
         let asked_at = runtime::now();
-        let mut refusal = self.dialing.lock().await;
-        // One refusal answers all the calls that were waiting for it. Each would otherwise wait for a login of its own.
-        if let Some((_, failure)) = refusal.as_ref().filter(|(dialed_at, _)| *dialed_at > asked_at) {
+        let mut rejection = self.dialing.lock().await;
+        // One rejection answers all the calls that were waiting for it. Each would otherwise wait for a login of its own.
+        if let Some((_, failure)) = rejection.as_ref().filter(|(dialed_at, _)| *dialed_at > asked_at) {
             return Err(failure.clone());
         }
         loop {
@@ -73,7 +73,7 @@ impl Native {
                 return Ok(socket);
             }
             let dialed_at = runtime::now();
-            match self.dial().await.inspect_err(|failure| *refusal = Some((dialed_at, failure.clone())))? {
+            match self.dial().await.inspect_err(|failure| *rejection = Some((dialed_at, failure.clone())))? {
                 Some(socket) => *self.current.lock().as_mut().map_err(|_| closed())? = Some(socket),
                 None => runtime::sleep(RETRY_DELAY / 2).await,
             }

@@ -131,7 +131,7 @@ struct Native {
     /// The latest shared socket, or an error once the connection is closed.
     current: Mutex<Result<Option<Arc<Socket>>, Failure>>,
     /// Held by the call that looks for a server.
-    /// The last refusal of the login, and when that attempt began.
+    /// The last rejection of the login, and when that attempt began.
     dialing: tokio::sync::Mutex<Option<(runtime::Instant, Failure)>>,
     producers: Mutex<BTreeMap<CallId, Turns<Producer>>>,
     consumers: Mutex<BTreeMap<CallId, Arc<NativeConsumer>>>,
