@@ -1,4 +1,4 @@
-//! The neighbour in trouble, beside which a well-behaved application must keep finishing its work.
+//! The `neighbour` setting of a plan: a faulty user who must not block a well-behaved application in the same namespace.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,12 +10,12 @@ use super::parse::variant;
 /// The namespace of the application and its neighbour. No other workload uses it.
 pub(crate) const BYSTANDER: &str = "bystander";
 
-/// A user who shares something with the application, is in trouble, and stays so. Written `exchange full`.
+/// A permanently faulty user who shares a resource with the application. In a plan, it is written like `exchange full`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Neighbour {
-    /// What it shares with the application.
+    /// The shared resource.
     pub shares: Shared,
-    /// What is wrong with it.
+    /// The neighbour's fault.
     pub trouble: Trouble,
 }
 
@@ -23,13 +23,13 @@ pub struct Neighbour {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Display, VariantArray)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Shared {
-    /// Each has a queue that is bound to the application's exchange.
+    /// Both users have a queue that is bound to the application's exchange.
     Exchange,
-    /// Each has a queue that subscribes to the application's topic.
+    /// Both users have a queue that subscribes to the application's topic.
     Topic,
-    /// The messages of both expire in one queue, which dead-letters each to the queue of its sender.
+    /// The messages of both users expire in one queue, which dead-letters each to the queue of its sender.
     DelayQueue,
-    /// The jobs of both run in one worker. The neighbour's queue takes their dead letters.
+    /// The jobs of both users run in one worker. The neighbour's queue takes their dead letters.
     Worker,
 }
 
@@ -37,18 +37,19 @@ pub enum Shared {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Display, VariantArray)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Trouble {
-    /// Its queue is at a limit that it has set, and has no consumer.
+    /// The neighbour's queue has reached its size limit, and has no consumer.
     Full,
-    /// Every attempt at its jobs fails.
+    /// Every attempt at the neighbour's jobs fails.
     Poisoned,
-    /// Its jobs never end.
+    /// The neighbour's jobs are never acked.
     Hung,
-    /// It has lost its permissions.
+    /// The neighbour's permissions are revoked.
     Revoked,
 }
 
 impl Neighbour {
-    /// The neighbours that still stop an application. Seeds leave them out, and each has a plan in `sim/known-failures`.
+    /// The combinations that block the application because of a known bug. Generated plans omit them by default, and each is
+    /// reproduced in `sim/known-failures`.
     pub const KNOWN_FAILURES: &[Self] = &[
         Self { shares: Shared::Exchange, trouble: Trouble::Full },
         Self { shares: Shared::DelayQueue, trouble: Trouble::Full },

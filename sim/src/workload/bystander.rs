@@ -1,7 +1,7 @@
 //! A well-behaved application runs a few jobs, one after another, beside the plan's [`Neighbour`].
 //!
 //! This runs after the other clients have left, in a namespace of its own. The application is that namespace's administrator.
-//! The neighbour is a user who may manage only its own queue, so its limits are no backpressure that the application chose.
+//! The neighbour may manage only its own queue, so a limit on that queue must not block the application's publishes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -51,10 +51,10 @@ const JOBS: u32 = 6;
 const SLOTS: u32 = 4;
 /// The time in the delay queue, and between the attempts at a poisoned job, in milliseconds.
 const DELAY_MS: u64 = 150;
-/// For this long after the last job, the neighbour's trouble is all that the cluster has.
+/// How long the log is watched after the last job, to detect background work that the neighbour causes.
 const IDLE_TIME: Duration = Duration::from_secs(2);
 
-/// The two sides, while the application runs its jobs.
+/// The connections of the application and of its neighbour.
 struct Parties {
     setting: Neighbour,
     application: Arc<Connection>,
@@ -64,7 +64,7 @@ struct Parties {
 }
 
 impl Task {
-    /// Runs the application beside its neighbour, and deletes both. Fails the run if the application suffers.
+    /// Runs the application beside its neighbour, and deletes both. Fails the run if a job is late or costs too much.
     pub async fn run_bystander(&mut self, setting: Neighbour) -> Option<()> {
         let admin = self.admin(DEFAULT_NAMESPACE).await;
         self.change_access(&admin, AccessChange::CreateNamespace { namespace: name(BYSTANDER), quotas: Vec::new() })
@@ -122,12 +122,12 @@ impl Task {
     }
 
     async fn run_jobs(&mut self, parties: &Parties) -> Result<(), String> {
-        // Nothing else advances meanwhile, so a longer wait would fail the stage without naming the neighbour.
+        // The timeout must expire before the runner's liveness bound, whose error would not name the neighbour.
         let timeout = self.plan().liveness_bound() / 2;
         let busy = self.start_period();
         let mut jobs = Vec::new();
         for number in 1..=JOBS {
-            // A worker whose slots are all taken is no failure.
+            // The neighbour leaves one slot of the worker free, because a fully occupied worker may block the application.
             if number < SLOTS {
                 self.act_as_neighbour(parties, number == SLOTS - 1).await;
             }
@@ -144,7 +144,7 @@ impl Task {
         }
     }
 
-    /// Sends one of the neighbour's own jobs, if it has any. After the `last`, a revoked neighbour loses its permissions.
+    /// Sends one of the neighbour's own jobs, if it has any. If `is_last`, also applies [`Trouble::Revoked`].
     async fn act_as_neighbour(&mut self, parties: &Parties, is_last: bool) {
         let Neighbour { shares, trouble } = parties.setting;
         if matches!(shares, Shared::DelayQueue | Shared::Worker) {
@@ -174,7 +174,7 @@ impl Task {
         }
     }
 
-    /// Sends a message through what is shared. A delay queue passes it on to `queue`. Returns whether it was accepted.
+    /// Sends a message to the shared resource. A delay queue passes it on to `queue`. Returns whether it was accepted.
     async fn send_job(&mut self, sender: &Arc<Connection>, shares: Shared, queue: &str, mut message: Message) -> bool {
         let to = match shares {
             Shared::Topic => Recipients::Topic(name(SHARED)),
@@ -199,7 +199,7 @@ impl Task {
         })
     }
 
-    /// Whether all work is that of the two sides. Faults and the timers of other operations have a cost of their own.
+    /// Whether only the application and its neighbour write to the log. Faults and other operations add entries of their own.
     fn is_cost_known(&self) -> bool {
         self.plan().operations == 0 && self.plan().faults.is_empty()
     }
@@ -241,7 +241,7 @@ struct Period {
     log: usize,
 }
 
-/// Creates the application's queue, and what it shares.
+/// The operations that create the application's queue and the shared resource.
 fn application_setup(shares: Shared) -> Vec<Operation> {
     let mut retries = vec![RetrySetting::MaxAttempts(None)];
     retries.extend((shares == Shared::Worker).then(|| RetrySetting::DeadLetterQueue(Some(name(NEIGHBOUR)))));
@@ -258,7 +258,7 @@ fn application_setup(shares: Shared) -> Vec<Operation> {
     operations
 }
 
-/// Makes `queue` get a copy of every job, if what is shared makes copies.
+/// The operation that binds `queue` to the shared exchange, or subscribes it to the shared topic.
 fn subscription(shares: Shared, queue: &str) -> Option<Operation> {
     let subscriber = Address::Queue(name(queue));
     match shares {

@@ -1,4 +1,5 @@
-//! The objects of each [`Topology`]. They have the names and keys that operations draw, so that traffic flows through them.
+//! The queues, exchanges and bindings of each [`Topology`]. They use the same names and routing keys as the random
+//! operations, so that those publish to them and consume from them.
 
 use rand::RngExt as _;
 use restante_proto::messaging::sharing::{Address, WhenFull};

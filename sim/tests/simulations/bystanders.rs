@@ -1,4 +1,5 @@
-//! An application keeps finishing its jobs beside each kind of neighbour, except for those that are known to stop it.
+//! Checks that a faulty user of a shared exchange, topic, delay queue or worker does not block another application's jobs.
+//! The combinations in `Neighbour::KNOWN_FAILURES` must still fail.
 
 use restante_sim::cluster::Cluster;
 use restante_sim::history::{Action, Observation};

@@ -1,7 +1,8 @@
-//! P7 (bounded): a well-behaved application keeps finishing its jobs, at a bounded cost, beside a neighbour in trouble.
+//! P7 (bounded): a well-behaved application keeps finishing its jobs, at a bounded cost, while another user of the same
+//! exchange, topic, delay queue or worker is faulty.
 //!
-//! The model has the product's design, so it agrees with a stall that was designed in. These checks use only what clients
-//! saw and the length of the log.
+//! The reference model follows the product's design, so it accepts a stall that the design causes. These checks therefore use
+//! only what clients saw and the length of the log.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ pub(crate) fn deliveries_of(job: Label, entries: &[Entry]) -> impl Iterator<Item
 /// Checks that the log has grown only with the calls and deliveries in `journal`, which covers a period of this `length`.
 ///
 /// # Errors
-/// The cluster does work that nobody has asked for.
+/// Fails if the log has more entries than those calls and deliveries need.
 pub(crate) fn check_cost(journal: &[Entry], log_entries: u64, length: Duration) -> Result<(), String> {
     let is_step = |entry: &&Entry| matches!(entry.observation, Observation::Called(_) | Observation::Received(..));
     let steps = journal.iter().filter(is_step).count() as u64;
@@ -39,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn log_grows_only_with_time_while_nobody_calls() {
+    fn log_growth_is_limited_without_calls() {
         assert!(check_cost(&[], 6, Duration::from_secs(2)).is_ok());
         assert!(check_cost(&[], 7, Duration::from_secs(2)).unwrap_err().contains("took 7 log entries"));
     }

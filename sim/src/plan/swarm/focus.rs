@@ -7,7 +7,7 @@ use super::pick;
 use crate::plan::{Feature, Millis, Neighbour, Plan, Protocol, Topology};
 use crate::rng::SeededRng;
 
-/// Spends many operations, about 5 ms apart, on one feature or a pair, and on the few that those need or meet.
+/// Picks one or two features to test, adds those that they depend on, and schedules operations about 5 ms apart.
 pub(super) fn features(plan: &mut Plan, rng: &mut SeededRng) {
     plan.features.retain(|_| rng.random_bool(0.25));
     plan.protocols.retain(|_| rng.random_bool(0.4));
@@ -48,7 +48,7 @@ fn add(plan: &mut Plan, rng: &mut SeededRng, focus: Feature) {
     plan.protocols.insert(pick(rng, protocols));
 }
 
-/// Starts from a topology that the plan's features use.
+/// Picks a topology that suits the plan's features, if there is one.
 pub(super) fn topology(plan: &mut Plan, rng: &mut SeededRng) {
     let choices: &[Topology] = if plan.has(Feature::Amqp) {
         &[Topology::RetryLoop, Topology::DelayLevels, Topology::FanOut]
@@ -62,7 +62,7 @@ pub(super) fn topology(plan: &mut Plan, rng: &mut SeededRng) {
     plan.topology = Some(pick(rng, choices));
 }
 
-/// Replaces the operations and the faults by a neighbour in trouble, so that all cost is its own or the application's.
+/// Turns the plan into a bystander check. It has no other operations and no faults, so that the check can count log entries.
 pub(super) fn neighbour(plan: &mut Plan, rng: &mut SeededRng) {
     let Plan { seed, servers, latency, blocking_delay, sync_time, tick, payload_cache, cache_bytes, .. } = plan.clone();
     *plan = Plan {
