@@ -15,7 +15,32 @@ SwaggerUIBundle({
   displayRequestDuration: true,
   // The default sends the document's address to a public validator.
   validatorUrl: null,
+  plugins: [resolveExcerpts],
 });
+
+/**
+ * A plugin that gives Swagger UI's resolver only what an operation needs. For OpenAPI 3.1, the resolver converts its whole
+ * input whenever an operation is opened, which blocks the page for seconds with the complete document.
+ */
+function resolveExcerpts({ fn: { resolveSubtree } }) {
+  const resolveExcerpt = (whole, pointer, options) =>
+    resolveSubtree(pointer[0] === "paths" ? excerpt(whole, pointer[1]) : whole, pointer, options);
+  return { fn: { resolveSubtree: resolveExcerpt } };
+}
+
+/** Returns the OpenAPI document with only the operations of `path`, and the schemas that those refer to. */
+function excerpt(whole, path) {
+  const schemas = {};
+  const includeReferences = (part) => {
+    for (const [, name] of JSON.stringify(part).matchAll(/"#\/components\/schemas\/([^"/]+)/g)) {
+      if (name in schemas) continue;
+      schemas[name] = whole.components.schemas[name];
+      includeReferences(schemas[name]);
+    }
+  };
+  includeReferences(whole.paths[path]);
+  return { ...whole, paths: { [path]: whole.paths[path] }, components: { ...whole.components, schemas } };
+}
 
 function element(name, ...children) {
   const made = document.createElement(name);
