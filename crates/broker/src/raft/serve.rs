@@ -360,6 +360,11 @@ async fn receive_and_install(
     Incoming { vote, meta, lineage }: Incoming<'_>,
     check_history: impl Fn() -> io::Result<()>,
 ) -> io::Result<Vote> {
+    // A leader that has begun a handover sends no heartbeats, so this answer may be its only news of a later term.
+    let own = raft.server_metrics().borrow_watched().vote;
+    if own.leader_id.term > vote.leader_id.term {
+        return discard_snapshot(reader).await.map(|()| own);
+    }
     let mut superseded = pin!(superseded(raft, gate, vote.leader_id.term));
     let progress = SnapshotProgress { signals, term: vote.leader_id.term };
     progress.set_storing(true);
@@ -394,6 +399,14 @@ async fn receive_and_install(
     // Remove the files in case the snapshot was not installed.
     store.remove_received().await;
     Ok(vote)
+}
+
+/// Reads a snapshot to its end, because its sender reads no answer before that.
+async fn discard_snapshot(reader: &mut FrameReader) -> io::Result<()> {
+    while next_frame_with_progress(reader, |_| {}).await?.ok_or(io::ErrorKind::UnexpectedEof)?.kind
+        == peer::SNAPSHOT_CHUNK
+    {}
+    Ok(())
 }
 
 /// Registers a snapshot transfer from the leader of `term`. The future resolves when this server learns of a later term
