@@ -138,6 +138,13 @@ impl SessionRegistry {
         producer.clone()
     }
 
+    /// Returns the pooled producer of the sender `name`, if there is one that is still opening.
+    pub fn opening_producer(&self, author: &Author, name: &Name) -> Option<Arc<InternalProducer>> {
+        let pool = self.pool.lock();
+        let (_, producer) = pool.producers.get(&(author.principal(), name.clone()))?;
+        (!producer.opened.initialized()).then(|| producer.clone())
+    }
+
     /// Removes an unusable producer from the pool, unless it has been replaced already.
     pub fn discard_pooled(&self, producer: &Arc<InternalProducer>) {
         let producers = &mut self.pool.lock().producers;

@@ -139,11 +139,18 @@ impl RequestSession {
         self.charge_rate(messages)?;
         let max_in_flight = u64::from(self.state().quotas().producer_max_in_flight);
         let max_in_flight = max_in_flight.min(limits::HTTP_PRODUCER_IN_FLIGHT_MAX);
+        // The rejection of a producer that was already opening may be older than this request, and so says nothing about it.
+        let earlier = registry.opening_producer(self.author(), sender);
         while !self.is_expired() {
             self.admit_sends(messages).await?;
             let pooled = registry.pooled_producer(self.author(), sender);
             let was_open = pooled.opened.initialized();
-            let producer = self.opened(&pooled).await?;
+            let producer = match self.opened(&pooled).await {
+                Err(RequestError::Rejected(_)) if earlier.as_ref().is_some_and(|it| Arc::ptr_eq(it, &pooled)) => {
+                    continue;
+                }
+                opened => opened?,
+            };
             if !was_open {
                 self.admit_sends(messages).await?;
             }
