@@ -165,6 +165,22 @@ impl RequestSession {
         })
     }
 
+    /// Whether [`Self::query`] may take long to answer, because it polls, reads much, or waits for the unfinished work of the
+    /// caller's namespace.
+    pub fn may_take_long(&self, query: &Query, wait: Duration) -> bool {
+        match query {
+            Query::Presence { .. } | Query::Read { .. } | Query::Jobs(_) => true,
+            Query::Job { .. } if !wait.is_zero() => true,
+            _ => {
+                let state = self.state();
+                state.has_unfinished_work_in(self.namespace()).unwrap_or_else(|error| {
+                    ReadFailure::record_query(&self.node.replica.store, &state, &error);
+                    true
+                })
+            }
+        }
+    }
+
     async fn run_query(&self, query: &Query, wait: Duration) -> Result<QueryResult, RequestError> {
         // The cursor orders a presence poll, so it needs no read barrier.
         if let Query::Presence { since } = *query {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use restante_broker::metrics::limits::Limit;
-use restante_broker::{Caller, Pipeline, QueryResult, Replier, RequestError};
+use restante_broker::{Caller, Pipeline, QueryResult, Replier, RequestError, RequestSession};
 use restante_proto::RequestId;
 use restante_proto::request::operation::Outcome;
 use restante_proto::request::query::Query;
@@ -18,7 +18,7 @@ use crate::task::AbortOnDrop;
 
 /// Maximum concurrent presence polls and views of the cluster per session.
 const POLLS_PER_SESSION: usize = 16;
-/// Maximum concurrent reads of retained topics per session.
+/// Maximum concurrent queries that may take long, such as reads of retained topics, per session.
 const READS_PER_SESSION: usize = 1024;
 /// Maximum number of tokens that a session creates at once. They share log entries, which makes provisioning fast.
 const TOKENS_PER_SESSION: usize = 256;
@@ -32,7 +32,7 @@ pub(crate) struct RequestHandler<'a> {
     poll_slots: Arc<Semaphore>,
     /// One permit per token that is being created.
     token_slots: Arc<Semaphore>,
-    /// The reads of retained topics, which end with the connection.
+    /// The queries that may take long, which end with the connection.
     reads: Vec<AbortOnDrop<()>>,
     /// Started by the first backup request.
     backups: Option<BackupWorker>,
@@ -51,8 +51,8 @@ impl<'a> RequestHandler<'a> {
         }
     }
 
-    /// Answers a request. Presence polls, views of the cluster, reads of retained topics, searches of jobs, new tokens and
-    /// backups continue in the background, so that they do not block the client's other requests.
+    /// Answers a request. Presence polls, views of the cluster, queries that may take long, new tokens and backups
+    /// continue in the background, so that they do not block the client's other requests.
     pub async fn handle(&mut self, request: Request) {
         match request {
             Request::Status { request_id, detail } => {
@@ -90,15 +90,14 @@ impl<'a> RequestHandler<'a> {
             Request::Query { request_id, query: query @ Query::Presence { .. }, wait_ms } => {
                 self.poll_presence(request_id, query, Duration::from_millis(wait_ms.into()))
             }
-            Request::Query { request_id, query: query @ (Query::Read { .. } | Query::Jobs(_)), wait_ms } => {
-                self.start_read(request_id, query, Duration::from_millis(wait_ms.into()))
-            }
-            Request::Query { request_id, query: query @ Query::Job { .. }, wait_ms: wait_ms @ 1.. } => {
-                self.start_read(request_id, query, Duration::from_millis(wait_ms.into()))
-            }
-            Request::Query { request_id, query, .. } => {
-                let result = self.pipeline.session().query(&query, Duration::ZERO).await;
-                send_answer(&self.replier, request_id, result);
+            Request::Query { request_id, query, wait_ms } => {
+                let session = self.pipeline.session();
+                let wait = Duration::from_millis(wait_ms.into());
+                if session.may_take_long(&query, wait) {
+                    self.start_read(request_id, session, query, wait);
+                } else {
+                    send_answer(&self.replier, request_id, session.query(&query, Duration::ZERO).await);
+                }
             }
             Request::Backup { request_id } => {
                 let start = BackupRequest::Start(self.pipeline.session());
@@ -153,7 +152,7 @@ impl<'a> RequestHandler<'a> {
         }));
     }
 
-    fn start_read(&mut self, request_id: RequestId, query: Query, wait: Duration) {
+    fn start_read(&mut self, request_id: RequestId, session: RequestSession, query: Query, wait: Duration) {
         self.reads.retain(|read| !read.0.is_finished());
         if self.reads.len() >= READS_PER_SESSION {
             self.caller.broker().metrics().hit(Limit::TopicReads);
@@ -162,7 +161,6 @@ impl<'a> RequestHandler<'a> {
         let Some(slot) = self.caller.broker().try_start_read() else {
             return self.replier.send(rejection(request_id, RequestError::Busy));
         };
-        let session = self.pipeline.session();
         let replier = self.replier.clone();
         self.reads.push(AbortOnDrop(runtime::spawn(async move {
             let result = session.query(&query, wait).await;
