@@ -11,7 +11,7 @@ pub enum Verdict {
     Safety(Vec<Violation>),
     /// Servers contradict each other.
     Disagreement(String),
-    /// Something made no progress for longer than the liveness bound.
+    /// A wait never ends, or has exceeded its latency budget.
     Liveness(Violation),
     /// A task panicked, or a process exited unexpectedly.
     Crash(String),

@@ -89,6 +89,8 @@ pub enum Event {
     Gate { remote: String, decision: Vec<u8> },
     /// The connection from `remote` must give its place in a namespace's quota to the one from `by`.
     Evicted { remote: String, by: String },
+    /// A server proposes a command with `request_id` for a request of the client at `remote`.
+    Proposed { remote: String, request_id: u128 },
     /// The size of the commands that are not yet applied, and its limit. Reported periodically.
     PendingBytes { bytes: usize, limit: usize },
     /// The units of work that one step of a scan has spent, how many of them on its last item, and its budget.
@@ -102,6 +104,8 @@ pub enum Event {
     ClientConnection { server: Option<String> },
     /// A client dropped its connection because the server sent something invalid.
     ClientProtocolViolation { reason: String },
+    /// The application made a request in the current task. `request_id` is `None` if the client gave it none yet.
+    ClientRequest { request_id: Option<u128> },
     /// A client queued a message of `bytes` payload bytes.
     ClientSend { client: String, sequence: u64, to: String, bytes: usize },
     /// A client got a send's outcome. `offset` is set if the message was stored in a single inbox.
@@ -294,12 +298,14 @@ impl Event {
             Self::ConnectionClosed { .. } => "connection.closed",
             Self::Gate { .. } => "gate",
             Self::Evicted { .. } => "connection.evicted",
+            Self::Proposed { .. } => "proposed",
             Self::PendingBytes { .. } => "usage.pending",
             Self::ScanStep { .. } => "usage.scan",
             Self::Resources(_) => "usage.resources",
             Self::PooledProducers(_) => "usage.producers",
             Self::ClientConnection { .. } => "client_connection",
             Self::ClientProtocolViolation { .. } => "client_protocol_violation",
+            Self::ClientRequest { .. } => "client_request",
             Self::ClientSend { .. } => "client_send",
             Self::ClientPublishAck { .. } => "client_publish_ack",
             Self::ClientDelivery { .. } => "client_delivery",
@@ -357,6 +363,7 @@ impl fmt::Display for Event {
             }
             Self::Gate { remote, .. } => f.write_str(remote),
             Self::Evicted { remote, by } => write!(f, "{remote} by={by}"),
+            Self::Proposed { remote, request_id } => write!(f, "{remote} request_id={request_id}"),
             Self::PendingBytes { bytes, limit } => write!(f, "bytes={bytes} limit={limit}"),
             Self::ScanStep { spent, last_item, budget } => {
                 write!(f, "spent={spent} last_item={last_item} budget={budget}")
@@ -365,6 +372,7 @@ impl fmt::Display for Event {
             Self::PooledProducers(ids) => write!(f, "{ids:?}"),
             Self::ClientConnection { server } => f.write_str(server.as_deref().unwrap_or("(none)")),
             Self::ClientProtocolViolation { reason } => f.write_str(reason),
+            Self::ClientRequest { request_id } => write!(f, "request_id={request_id:?}"),
             Self::ClientSend { client, sequence, to, bytes } => {
                 write!(f, "{client} sequence={sequence} to={to} bytes={bytes}")
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use restante_model::{Model, Role};
 use restante_proto::request::query::Query;
 use restante_proto::security::auth::Actor;
-use restante_proto::{Epoch, Id, IdBase, NamespaceId, Timestamp};
+use restante_proto::{Epoch, Id, IdBase, NamespaceId, RequestId, Timestamp};
 
 use super::calls::links::{self, LoggedLink};
 use super::log::{Log, Logged};
@@ -349,6 +349,12 @@ impl<'a> Audit<'a> {
 
     pub(crate) fn call(&self, id: CallId) -> &Record<'a> {
         &self.records[&id]
+    }
+
+    /// The calls for which a request id was made. There are several only if they have different users.
+    pub(super) fn calls_with(&self, id: RequestId) -> impl Iterator<Item = &Record<'a>> {
+        let requests = self.history.requests.range((id, CallId(0))..=(id, CallId(u64::MAX)));
+        requests.filter_map(|(_, call)| self.records.get(call))
     }
 
     /// The calls that may have opened a consumer in the log.

@@ -28,15 +28,15 @@ pub(crate) mod timing;
 use self::audit::Audit;
 use self::calls::{causes, queries, results};
 use self::limits::tenants;
-use self::messages::{deliveries, dependencies, end_to_end, receipts, sends};
+use self::messages::{deliveries, dependencies, end_to_end, leases, receipts, sends};
 pub use self::oracle::oracle;
 use self::security::{authorized, gate};
-use self::timing::{outages, schedules};
+use self::timing::{outages, schedules, sessions};
 pub use crate::guarantee::{Guarantee, Violation};
 use crate::history::History;
 use crate::plan::Plan;
 
-/// Returns the violations in the history of a run of `plan`, earliest first. It leaves out those of the liveness bound.
+/// Returns the violations in the history of a run of `plan`, earliest first. It leaves out long waits after faults.
 pub fn check(history: &History, plan: &Plan) -> Vec<Violation> {
     let audit = &Audit::new(history, plan);
     let mut violations =
@@ -52,6 +52,8 @@ pub fn check(history: &History, plan: &Plan) -> Vec<Violation> {
         schedules::check,
         outages::check,
         dependencies::check,
+        leases::check,
+        sessions::check,
         queries::check_statuses,
         end_to_end::check_order,
         end_to_end::check_keys,

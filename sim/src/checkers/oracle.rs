@@ -24,7 +24,7 @@ use crate::guarantee::{Guarantee, Violation};
 use crate::history::{Action, Entry, History, Journal, Observation};
 use crate::observed::Observed;
 use crate::plan::{Fault, Plan};
-use crate::scenario::{EventContext, Oracle, Recovery, Restored};
+use crate::scenario::{EventContext, LongWaits, Oracle, Recovery, Restored};
 use crate::verdict::Verdict;
 
 /// Returns the oracle for a run of `plan`. It writes the ledger of `journal`.
@@ -101,7 +101,7 @@ impl Oracle for Checkers {
             .read(event, context.now.as_millis() as u64, self.tolerance)
             .map_err(|text| violation(Guarantee::OnTime, text))?;
         let has_leases = matches!(event, Event::EntryEffects(_)) && self.model.has_leases();
-        self.idle.read(host, event, context.now, context.is_idle, has_leases).map_err(unavailable)?;
+        self.idle.read(host, event, context, has_leases).map_err(unavailable)?;
         available::read(observed).map_err(unavailable)?;
         bounded::read(observed).map_err(|text| violation(Guarantee::Bounded, text))
     }
@@ -152,7 +152,7 @@ impl Oracle for Checkers {
         super::check(history, &self.plan)
     }
 
-    fn check_availability(&self, history: &History) -> Vec<Violation> {
+    fn long_waits(&self, history: &History) -> LongWaits {
         available::check(&Audit::new(history, &self.plan))
     }
 }

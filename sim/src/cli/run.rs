@@ -11,6 +11,7 @@ use restante_sim::plan::Plan;
 use restante_sim::run::run;
 use restante_sim::search::failure_kind::symptom;
 use restante_sim::search::stats::cpu_time;
+use restante_sim::verdict::{Verdict, counted};
 
 use super::{Generator, Overrides, now, trace_output, write_file};
 
@@ -67,6 +68,9 @@ pub(super) fn run_one(plan: &Plan, outputs: &Outputs) -> Result<u8> {
     }
     let mut out = io::stdout().lock();
     writeln!(out, "{explanation}")?;
+    if let (Some(first), Verdict::Passed) = (outcome.slow.first(), &outcome.verdict) {
+        writeln!(out, "{} overdue, but none for ever. The first: {}", counted(outcome.slow.len(), "wait"), first.text)?;
+    }
     writeln!(out, "trace {:016x}", outcome.hash)?;
     writeln!(out, "events {}", outcome.events)?;
     writeln!(out, "simulated {:.3} s", outcome.simulated.as_secs_f64())?;

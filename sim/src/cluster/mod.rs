@@ -159,14 +159,13 @@ impl Scenario for Cluster {
     /// arbitrarily stale.
     fn check_released(&self, view: &ClusterView) -> Result<(), String> {
         let healthy = members(view).filter(|member| view.healthy.contains(member));
-        let reports = Vec::from_iter(healthy.filter_map(|it| Some((it, view.observed.get(it)?.resources.as_ref()?))));
-        let is_log_in_use = reports.iter().any(|(_, resources)| resources.clients > 0);
+        let reports = healthy.filter_map(|it| Some((it, view.observed.get(it)?.resources.as_ref()?)));
         for (server, resources) in reports {
             // Clients would not reveal this, because they fail over to another server.
             if resources.lost_leader_contact {
                 return Err(format!("{server} still has no contact with the leader and cannot serve clients"));
             }
-            if let Some((name, count)) = leaked_resource(resources, is_log_in_use) {
+            if let Some((name, count)) = leaked_resource(resources) {
                 return Err(format!(
                     "{server} has no clients but still holds resources: its `{name}` count is {count}"
                 ));
@@ -188,17 +187,14 @@ impl Scenario for Cluster {
     }
 }
 
-/// Returns the first non-zero resource counter of a server that has no clients. While it has a session or a request,
-/// nothing counts as leaked, because that connection may be half open.
-///
-/// The WAL keeps old segments for reuse until its writes stop, and the clients of any server can cause writes.
-fn leaked_resource(resources: &Resources, is_log_in_use: bool) -> Option<(&'static str, u64)> {
+/// Returns the first non-zero resource counter of a server in a quiet cluster whose clients have all left.
+fn leaked_resource(resources: &Resources) -> Option<(&'static str, u64)> {
     let named = [
+        ("clients", resources.clients as u64),
         ("backups", resources.backups as u64),
         ("removed_servers_with_clients", resources.removed_servers_with_clients as u64),
     ];
-    let others = resources.others.iter().copied().filter(|(name, _)| !(is_log_in_use && *name == "obsolete_segments"));
-    others.chain(named).find(|(_, count)| resources.clients == 0 && *count > 0)
+    named.into_iter().chain(resources.others.iter().copied()).find(|(_, count)| *count > 0)
 }
 
 /// Returns the healthy server that has applied the most.

@@ -91,7 +91,12 @@ async fn check_pause(backup: &[u8], settings: &Settings) -> Result<(), String> {
     restore_with(&*file(backup)?, vec![Arc::new(drive.attach())], options).map_err(to_message)?;
     let (mut stored, ..) = start_restored(&drive, settings).await?;
     let state = &mut stored.state_machine;
-    let messages = |state: &StateMachine| (state.totals().backlog, state.totals().messages, state.tiered_bytes());
+    // Size limits still apply, so a message that returns from a lease or a backoff may make its queue drop one.
+    let messages = |state: &StateMachine| {
+        let queues = state.namespaces().flat_map(|namespace| listings::queues(state, namespace));
+        let dropped: u64 = queues.map(|queue| queue.stats.counters.dropped).sum();
+        (state.totals().backlog + dropped, state.totals().messages + dropped, state.tiered_bytes())
+    };
     settle(state)?;
     let before = messages(state);
     let entry = encode_entry(state.stamp().plus_ms(365 * 86_400_000), &[]);

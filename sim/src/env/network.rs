@@ -33,6 +33,8 @@ pub struct SimNetwork(pub Option<u64>);
 pub struct SocketRecord {
     /// The call whose connection has opened it.
     pub owner: Option<u64>,
+    /// The call that has last written to it. That is the request in progress, if the protocol has one at a time.
+    pub last_call: Option<u64>,
     /// When it was dialed.
     pub opened: Duration,
     /// When the server closed it, or [`Duration::MAX`].
@@ -63,7 +65,8 @@ impl Network for SimNetwork {
             let (id, label) = sockets(|sockets| sockets.connect(index, name, port)).map_err(failed)?;
             let socket = Socket { id, label, host };
             context::expect(|run| {
-                let record = SocketRecord { owner: self.0, opened: run.elapsed(), closed: Duration::MAX };
+                let record =
+                    SocketRecord { owner: self.0, last_call: None, opened: run.elapsed(), closed: Duration::MAX };
                 run.socket_records.borrow_mut().insert(socket.opener().to_owned(), record);
             });
             if let Err(error) = poll_fn(|task| sockets(|sockets| sockets.poll_connected(id, task.waker()))).await {
@@ -127,7 +130,12 @@ impl Socket {
         trace(&self.host, &Event::new(event_kind, &self.label, &[]));
         let socket = Arc::new(self);
         let reader = Reader { half: Half { socket: socket.clone(), offset: 0 }, is_corrupted: false };
-        Connection { reader: Box::new(reader), writer: Box::new(Writer(Half { socket, offset: 0 })), peer, tls: None }
+        Connection {
+            reader: Box::new(reader),
+            writer: Box::new(Writer { half: Half { socket, offset: 0 }, last_call: None }),
+            peer,
+            tls: None,
+        }
     }
 }
 
@@ -215,15 +223,27 @@ impl Drop for Reader {
     }
 }
 
-struct Writer(Half);
+struct Writer {
+    half: Half,
+    /// A copy of [`SocketRecord::last_call`], which saves most lookups.
+    last_call: Option<u64>,
+}
 
 impl AsyncWrite for Writer {
     fn poll_write(self: Pin<&mut Self>, task: &mut TaskContext<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let half = &mut self.get_mut().0;
+        let Self { half, last_call } = self.get_mut();
         let result = ready!(sockets(|sockets| sockets.poll_write(half.socket.id, task.waker(), bytes)));
         match result {
             Ok(written) => {
-                context::with(|run| run.record_write(&half.socket.host, &half.socket.label, &bytes[..written]));
+                context::with(|run| {
+                    run.record_write(&half.socket.host, &half.socket.label, &bytes[..written]);
+                    let call = run.current_call.get();
+                    if std::mem::replace(last_call, call) != call
+                        && let Some(record) = run.socket_records.borrow_mut().get_mut(half.socket.opener())
+                    {
+                        record.last_call = call;
+                    }
+                });
                 half.trace_transfer("net.write", &bytes[..written]);
             }
             Err(_) => half.event("net.broken"),
@@ -236,8 +256,8 @@ impl AsyncWrite for Writer {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
-        self.0.event("net.shutdown");
-        sockets(|sockets| sockets.shutdown(self.0.socket.id));
+        self.half.event("net.shutdown");
+        sockets(|sockets| sockets.shutdown(self.half.socket.id));
         Poll::Ready(Ok(()))
     }
 }
@@ -245,8 +265,8 @@ impl AsyncWrite for Writer {
 /// Dropping the write half shuts it down, as it does with tokio's sockets.
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.0.event("net.close_write");
-        context::with(|run| run.sockets(|sockets| sockets.shutdown(self.0.socket.id)));
+        self.half.event("net.close_write");
+        context::with(|run| run.sockets(|sockets| sockets.shutdown(self.half.socket.id)));
     }
 }
 

@@ -106,6 +106,20 @@ pub fn trace(kind: &str, text: &str) {
     context::with(|run| run.trace(&Event { kind, subject: "", fields: &[], text }));
 }
 
+/// Runs `future` for the workload's call with the id `call`, which thereby owns the request ids that it makes or causes.
+pub(crate) async fn for_call<T>(call: u64, future: impl Future<Output = T>) -> T {
+    let mut future = std::pin::pin!(future);
+    std::future::poll_fn(|task| {
+        context::expect(|run| {
+            let outer = run.current_call.replace(Some(call));
+            let polled = future.as_mut().poll(task);
+            run.current_call.set(outer);
+            polled
+        })
+    })
+    .await
+}
+
 /// Converts a duration on the current host's clock to simulated time.
 fn to_simulated_time(duration: Duration) -> Duration {
     let (_, rate) = context::expect(Context::clock_drift);

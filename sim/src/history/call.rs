@@ -294,6 +294,9 @@ pub enum Source {
     Presence,
 }
 
+/// A cursor that only its readers change. The workload never draws it for an operation.
+pub const RESERVED_CURSOR: &str = "reserved";
+
 /// The error with which the client library nacks a job that the application drops.
 pub const DROPPED: &str = "dropped without an ack";
 /// The builds that consumers name when they decline a job.

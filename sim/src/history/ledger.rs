@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use restante_model::{Model, Step};
+use restante_model::{Event, Model, Step};
+use restante_proto::ErrorCode;
+use restante_proto::wire::client::SendFailure;
 
 /// One committed log entry, with what it did according to the model.
 #[derive(Debug)]
@@ -17,4 +19,12 @@ pub struct Applied {
     pub steps: Vec<Step>,
     /// The state after it.
     pub state: Model,
+}
+
+impl Applied {
+    /// Whether it has rejected a send for the moment, because its budget for fan-out was spent.
+    pub fn defers_send(&self) -> bool {
+        let mut events = self.steps.iter().flat_map(|step| &step.events);
+        events.any(|event| matches!(event, Event::Sent { result: Err(SendFailure::Unavailable(ErrorCode::Busy)), .. }))
+    }
 }

@@ -11,6 +11,7 @@ mod display;
 mod gate;
 mod health;
 mod ledger;
+mod quiet;
 mod reply;
 mod stage;
 mod wire;
@@ -24,12 +25,13 @@ use restante_proto::messaging::sharing::DeliveryOutcome;
 pub use self::backup::Backup;
 pub use self::brief::brief;
 pub use self::call::{
-    Action, ActionKind, BUILDS, Call, CallId, Closing, Connect, DROPPED, Label, Message, Sender, SessionOptions,
-    Settle, Source, SubscribeOptions, UNIQUE_KEYS,
+    Action, ActionKind, BUILDS, Call, CallId, Closing, Connect, DROPPED, Label, Message, RESERVED_CURSOR, Sender,
+    SessionOptions, Settle, Source, SubscribeOptions, UNIQUE_KEYS,
 };
 pub use self::gate::Decided;
 pub use self::health::{Health, Pace, RequiredTime, StartedFault};
 pub use self::ledger::Applied;
+pub use self::quiet::Activity;
 pub use self::reply::{Delivery, DeliveryId, Failure, Known, Outcome, Received, Reply, is_answer};
 pub use self::stage::Stage;
 pub use self::wire::{Hangup, Wire};
@@ -111,6 +113,8 @@ pub struct History {
     pub decisions: Vec<Decided>,
     /// Every socket, by the address of its client. It is filled at the end of the run.
     pub sockets: std::collections::BTreeMap<String, SocketRecord>,
+    /// Each request id with the call for which it was made. It is filled at the end of the run.
+    pub requests: std::collections::BTreeSet<(restante_proto::RequestId, CallId)>,
     /// What happened to the servers' storage, roles and membership: the time, the server and the event.
     pub server_events: Vec<(Duration, String, restante_runtime::Event)>,
     /// The index of the first committed entry of each term.
@@ -133,6 +137,8 @@ pub struct Journal(Arc<Mutex<JournalState>>);
 struct JournalState {
     history: History,
     calls: u64,
+    /// The calls that have not returned, and whose process is alive.
+    open_calls: std::collections::BTreeMap<CallId, Process>,
     request_ids: std::collections::BTreeMap<(restante_proto::Name, Option<restante_proto::Name>), u128>,
 }
 
@@ -145,7 +151,13 @@ impl Journal {
             run.trace(&Event { kind: (&observation).into(), subject: "", fields: &fields, text: &text });
             run.elapsed()
         });
-        let history = &mut self.0.lock().history;
+        let JournalState { history, open_calls, .. } = &mut *self.0.lock();
+        match &observation {
+            Observation::Called(call) => drop(open_calls.insert(call.id, process.clone())),
+            Observation::Returned(id, _) => drop(open_calls.remove(id)),
+            Observation::Died => open_calls.retain(|_, owner| owner != process),
+            _ => {}
+        }
         let at = at.unwrap_or_default();
         let applied = history.ledger.len();
         history.entries.push(Entry { at, applied, process: process.clone(), observation });

@@ -1,4 +1,5 @@
-//! The liveness bound. It follows from the settings, the network, the disks and the load, and never from the faults.
+//! The liveness bound, after which a wait is overdue. It follows from the settings, the network, the disks and the load, and
+//! never from the faults. It is an estimate: an overdue wait fails a run only if it never ends.
 
 use std::time::Duration;
 
@@ -19,13 +20,15 @@ const BURST_MESSAGES: u64 = 24;
 const SYNCS_PER_SNAPSHOT: u32 = 32;
 /// Number of consecutive syncs in a bootstrap: one server creates its files, then the others do, and they elect a leader.
 const SYNCS_PER_BOOTSTRAP: u32 = 96;
+/// A wait that lasts for this many liveness bounds, while the faults and the workload stand still, counts as one that never ends.
+const FROZEN_BOUNDS: u32 = 10;
 /// The highest loss, latency and extra time per sync with which a majority counts as slow, and not as failed.
 pub(super) const SLOW_LOSS_MAX: Rate = Rate(1000);
 pub(super) const SLOW_LATENCY_MAX: Millis = Millis(150);
 pub(super) const SLOW_SYNC_MAX: Millis = Millis(300);
 
 impl Plan {
-    /// The longest that anything may wait while progress is required. It is the time to recover from one fault:
+    /// The time after which a wait is overdue, if progress is required. It is the usual time to recover from one fault:
     ///
     /// 1. A leader that still sends heartbeats is found to be stalled.
     /// 2. Another server is elected.
@@ -43,6 +46,16 @@ impl Plan {
         let mean_sync = (Duration::from(*self.sync_time.start()) + Duration::from(*self.sync_time.end())) / 2;
         (detection + election + self.snapshot_time() + failover).max(mean_sync * SYNCS_PER_BOOTSTRAP)
             + self.round_trip()
+    }
+
+    /// How long the runner waits for something to end once the faults and the workload stand still.
+    pub fn frozen_time(&self) -> Duration {
+        FROZEN_BOUNDS * self.liveness_bound()
+    }
+
+    /// The time at which the plan freezes its faults and its workload, if it does.
+    pub fn freezes_at(&self) -> Option<Duration> {
+        (self.mix.freeze_ms > 0).then(|| Duration::from_millis(self.mix.freeze_ms))
     }
 
     /// The longest that a server which is cut off may keep its clients. It first finds its leader or its quorum silent, and then
@@ -72,7 +85,7 @@ impl Plan {
             }
     }
 
-    /// The longest that a client which waits may go without any answer or message from a slow majority.
+    /// The time without any answer or message from a slow majority after which a wait is overdue.
     pub fn slow_progress_bound(&self) -> Duration {
         2 * self.liveness_bound()
     }

@@ -115,6 +115,8 @@ mix! {
     slow_disk_ms = 0, 0..=10_000;
     /// Length of an idle period after healing, which tests that the cluster stays stable and writes nothing.
     idle_period_ms = 0, 0..=3_600_000;
+    /// If not 0, the faults and the workload stay as they are from this time on, and the run ends once no wait is overdue.
+    freeze_ms = 0, 0..=3_600_000;
     /// Time after which a non-voter replaces a voter that is unreachable or behind.
     voter_timeout_ms = limits::VOTER_TIMEOUT_DEFAULT.as_millis() as u64, 1..=u64::MAX;
     /// Percentage of server restarts that pick a random port.

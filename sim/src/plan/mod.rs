@@ -23,6 +23,7 @@
 //! fault, see `fault`.
 
 mod bound;
+mod budget;
 mod fault;
 mod features;
 mod mix;
@@ -41,6 +42,7 @@ use std::time::Duration;
 use restante_proto::monitoring::cluster::VoterCount;
 use restante_proto::{FeatureLevel, Quotas};
 
+pub(crate) use self::budget::GENERAL_BUDGET;
 pub use self::fault::{
     ClockFault, Directory, DiskFault, Fault, Files, FilterAction, Groups, HostFault, Interval, LEADER, MembershipFault,
     NetworkFault, Operation, Rate, Selector, StoreFault,

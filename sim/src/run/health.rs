@@ -25,14 +25,14 @@ pub(super) struct Impairments {
 }
 
 /// A period in which a client must make progress, and which has not ended yet.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Period {
     since: Duration,
     /// The largest sets of servers that have been able to serve the client throughout.
     majorities: BTreeSet<Servers>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct HealthRecorder {
     /// Set when something has happened that calls for an [`update`](Self::update).
     pub is_stale: bool,
@@ -111,6 +111,14 @@ impl HealthRecorder {
     /// Records that a server failed to accept a connection from `host`.
     pub(super) fn on_failed_accept(&mut self, host: &str, now: Duration) {
         self.disturb(host, now.saturating_sub(self.round_trip)..now + self.round_trip);
+    }
+
+    /// Records that an entry has put off a send because it had spent a budget that the plan has lowered. No latency is promised
+    /// under such a budget.
+    pub(super) fn on_deferred_send(&mut self, at: Duration) {
+        for client in &self.clients {
+            self.health.disturb(client, at..at + self.round_trip);
+        }
     }
 
     /// Disturbs `host` if it is a client, and all clients if it is a server.

@@ -4,11 +4,14 @@
 //! [`Stage`]s. If the plan has a core, the core and the clients heal first; then all faults end.
 //!
 //! After each healing, clients first send nothing, so that new traffic cannot hide a stuck cluster. They must catch up,
-//! and the servers must converge. Then new sends must be accepted and delivered. A stage fails if what it waits for
-//! does not advance for one [liveness bound](Plan::liveness_bound). Finally the oracle checks the clients' history.
+//! and the servers must converge. Then new sends must be accepted and delivered. Finally the oracle checks the clients' history.
+//!
+//! A wait that exceeds the [liveness bound](Plan::liveness_bound) is only overdue. The plan then runs again, frozen at that
+//! moment, and fails if the wait never ends.
 
 mod backups;
 mod faults;
+mod frozen;
 mod health;
 mod hosts;
 mod object_store;
@@ -32,27 +35,32 @@ use self::recovery::Restarts;
 use crate::env::context::{Context, Panicked};
 use crate::env::disk::Drive;
 use crate::env::runtime::SimRuntime;
+use crate::env::socket::Sockets;
 use crate::guarantee::{Guarantee, Violation};
-use crate::history::{History, Journal, Pace};
+use crate::history::{CallId, History, Journal, Pace};
 use crate::plan::{EPOCH_MS, Plan};
 use crate::rng::seeded_rng;
-use crate::scenario::{AdminQueue, ClusterView, EventContext, Oracle, Scenario, Stage, Stages};
+use crate::scenario::{AdminQueue, ClusterView, EventContext, LongWaits, Oracle, Scenario, Stage, Stages};
 use crate::trace::coverage::Coverage;
 use crate::trace::{Event, Trace, TraceOutput};
 pub use crate::verdict::Verdict;
 
-/// A stage that keeps advancing for this many liveness bounds is in a livelock.
-const LIVELOCK_BOUNDS: u32 = 8;
+/// In a plan with budgets, a stage may stand still for this many liveness bounds, which outlasts the simulated clients' timeouts.
+const STALL_BOUNDS: u32 = 2;
 /// How often the runner checks whether a stage is complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// After this much of an idle period, the cluster must be stable.
 const IDLE_SETTLE_TIME: Duration = Duration::from_secs(20);
+/// After this much of an idle period, TCP keepalive resets the half-open sockets. Protocols with pings notice theirs earlier.
+const KEEPALIVE_TIME: Duration = Duration::from_secs(35);
 
 /// The verdict and statistics of a run.
 #[derive(Debug)]
 pub struct Outcome {
     /// Whether the run passed, or how it failed.
     pub verdict: Verdict,
+    /// The waits that were overdue but do end.
+    pub slow: Vec<Violation>,
     /// Hash of all events; identical for every run of the same plan.
     pub hash: u64,
     /// Number of trace events.
@@ -72,8 +80,20 @@ pub struct Outcome {
     pub idle_store_requests: u64,
 }
 
-/// Runs `plan` with `scenario` on the hosts.
+/// Runs `plan` with `scenario` on the hosts. If it fails only once it is frozen, the outcome has the history of the frozen run.
 pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome {
+    let outcome = run_once(plan, scenario, lines);
+    if outcome.verdict == Verdict::Passed
+        && plan.freezes_at().is_none()
+        && let Some(Outcome { verdict, history, .. }) = frozen::find_failure(plan, scenario, &outcome.slow)
+    {
+        return Outcome { verdict, history, ..outcome };
+    }
+    outcome
+}
+
+/// Like [`run`], but takes every overdue wait for a slow one.
+fn run_once(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome {
     let installed = Context::install(plan, Trace::new(lines));
     let _runtime = restante_runtime::install(&SimRuntime);
     let context = &installed.0;
@@ -96,19 +116,24 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome 
         plan: plan.clone(),
         oracle: scenario.oracle(&plan, &journal),
         journal_cursor: 0,
+        ledger_cursor: 0,
         is_idle: false,
+        is_quiet: false,
+        slow_stages: Vec::new(),
     };
     let ended = catch_unwind(AssertUnwindSafe(|| runner.run())).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         Err(Verdict::Harness(text.unwrap_or_else(|| "the simulator panicked".to_owned())))
     });
-    let faults = runner.faults.started();
     let simulated = runner.sim.elapsed();
-    let is_drained = journal.last_applied().is_some_and(|it| it.state.servers.members.values().any(|it| it.drained));
-    let health = std::mem::take(&mut runner.health).finish(&faults, is_drained, simulated);
-    let sockets = context.socket_records.take();
-    let history = History { faults, health, sockets, ..journal.history(ended.is_ok()) };
-    let verdict = final_verdict(context, ended, &history, &*runner.oracle);
+    let history = runner.history(ended.is_ok());
+    let LongWaits { over_budget, overdue } = runner.oracle.long_waits(&history);
+    let verdict = match ended {
+        // The clients of a frozen run repeat their calls, which the checkers of a history do not expect.
+        Err(verdict) if stages.is_frozen() => verdict,
+        ended => final_verdict(context, ended, &history, &*runner.oracle, over_budget),
+    };
+    let slow = overdue.into_iter().map(|it| it.violation).chain(std::mem::take(&mut runner.slow_stages)).collect();
     // End the trace before dropping the hosts, whose destructors are not part of the run.
     let trace = context.take_trace();
     let (events, hash) = trace.as_ref().map_or((0, 0), |trace| (trace.count(), trace.hash()));
@@ -123,6 +148,7 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome 
     drop(runner);
     Outcome {
         verdict,
+        slow,
         hash,
         events,
         simulated,
@@ -135,7 +161,13 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome 
 }
 
 /// Picks the most informative failure: a panic, then a disagreement, then a safety violation, then a liveness timeout.
-fn final_verdict(context: &Context, ended: Result<(), Verdict>, history: &History, oracle: &dyn Oracle) -> Verdict {
+fn final_verdict(
+    context: &Context,
+    ended: Result<(), Verdict>,
+    history: &History,
+    oracle: &dyn Oracle,
+    over_budget: Vec<Violation>,
+) -> Verdict {
     if let [Panicked { host, message }, ..] = &context.panics()[..] {
         return Verdict::Crash(format!("a task of {host} panicked: {message}"));
     }
@@ -146,7 +178,7 @@ fn final_verdict(context: &Context, ended: Result<(), Verdict>, history: &Histor
     if !violations.is_empty() {
         return Verdict::Safety(violations);
     }
-    match (ended, oracle.check_availability(history).into_iter().next()) {
+    match (ended, over_budget.into_iter().next()) {
         // The first wait that was too long says more than the stage that it held up.
         (Ok(()) | Err(Verdict::Liveness(_)), Some(wait)) => Verdict::Liveness(wait),
         (ended, _) => ended.err().unwrap_or(Verdict::Passed),
@@ -180,8 +212,14 @@ pub(super) struct Runner<'a> {
     oracle: Box<dyn Oracle>,
     /// Number of journal entries already checked.
     journal_cursor: usize,
+    /// The same for the ledger.
+    ledger_cursor: usize,
     /// Set during the part of an idle period in which the cluster must be stable.
     is_idle: bool,
+    /// Set while it is also quiet.
+    is_quiet: bool,
+    /// The stages that stood still for longer than the liveness bound.
+    slow_stages: Vec<Violation>,
 }
 
 impl Runner<'_> {
@@ -208,10 +246,15 @@ impl Runner<'_> {
         self.run_stage(Stage::Service, "fresh sends are due", &all)?;
         self.enter_stage(Stage::Stop, "stop");
         self.step_until("the clients are told to stop", |runner| {
-            // The model requires each entry to advance such work.
-            if let Some(last) = runner.journal.last_applied().filter(|it| it.state.has_unfinished_work()) {
-                let violation = Violation::new(Guarantee::Bounded, "work that spans entries does not finish");
-                return Err(Pending { violation, advanced: last.at });
+            runner.context.sockets(Sockets::probe_half_open);
+            if let Some(activity) = runner.journal.activity(Duration::ZERO) {
+                let violation =
+                    Violation::new(Guarantee::Bounded, format!("the cluster does not become quiet: {activity}"));
+                // The model requires each entry to advance unfinished work.
+                return Err(Pending {
+                    violation,
+                    advanced: runner.journal.last_applied().map_or(Duration::ZERO, |it| it.at),
+                });
             }
             runner.check_cleaned_up(&all).map_err(|text| runner.progress.for_servers(text))
         })?;
@@ -229,15 +272,35 @@ impl Runner<'_> {
 
     /// Runs the plan's idle period, with no sends and no faults.
     fn run_idle_period(&mut self) -> Result<(), Verdict> {
-        let idle = Duration::from_millis(self.plan.mix.idle_period_ms);
-        let settled = self.sim.elapsed() + IDLE_SETTLE_TIME.min(idle);
-        let until = self.sim.elapsed() + idle;
-        while self.sim.elapsed() < until {
-            self.is_idle = self.sim.elapsed() >= settled;
+        let start = self.sim.elapsed();
+        let round_trip = self.plan.round_trip();
+        let mut active_at = start;
+        while self.sim.elapsed() < start + Duration::from_millis(self.plan.mix.idle_period_ms) {
+            let now = self.sim.elapsed();
+            if now >= start + KEEPALIVE_TIME {
+                self.context.sockets(Sockets::probe_half_open);
+            }
+            if self.journal.activity(round_trip).is_some() {
+                active_at = now;
+            }
+            self.is_idle = now >= start + IDLE_SETTLE_TIME;
+            self.is_quiet = self.is_idle && now > active_at + round_trip;
             self.step()?;
         }
         self.is_idle = false;
+        self.is_quiet = false;
         Ok(())
+    }
+
+    /// The history so far. It is `complete` if nothing is still in flight.
+    fn history(&self, complete: bool) -> History {
+        let faults = self.faults.started();
+        let is_drained =
+            self.journal.last_applied().is_some_and(|it| it.state.servers.members.values().any(|it| it.drained));
+        let health = self.health.clone().finish(&faults, is_drained, self.sim.elapsed());
+        let sockets = self.context.socket_records.borrow().clone();
+        let requests = self.context.requests.borrow().iter().map(|(id, call)| (*id, CallId(*call))).collect();
+        History { faults, health, sockets, requests, ..self.journal.history(complete) }
     }
 
     fn view(&self, healthy: &[String]) -> ClusterView {
@@ -282,13 +345,10 @@ impl Runner<'_> {
         drives.try_for_each(|(name, drive)| self.scenario.check_space(&view, name, drive))
     }
 
-    /// An AMQP connection may remain only while its socket is half open, because TCP keepalive is not simulated.
     fn check_connections_ended(&self) -> Result<(), String> {
         let last = self.journal.last_applied();
-        let sockets = self.context.socket_records.borrow();
-        let mut labels = last.iter().flat_map(|it| it.state.connections.values()).map(|it| &it.label);
-        let stale = labels.find(|label| sockets.get(&label.peer).is_none_or(|it| it.closed < Duration::MAX));
-        stale.map_or(Ok(()), |label| Err(format!("an AMQP connection outlives its socket: {}", label.name)))
+        let stale = last.iter().flat_map(|it| it.state.connections.values()).next();
+        stale.map_or(Ok(()), |it| Err(format!("an AMQP connection outlives its socket: {}", it.label.name)))
     }
 
     /// Passes the events of the last step to the oracle, and to the faults and disk copies that wait for them.
@@ -308,10 +368,10 @@ impl Runner<'_> {
             }
             let has_undamaged_disk = drive.is_some_and(Drive::is_undamaged);
             let has_disk_errors = drive.is_some_and(Drive::has_failed);
-            self.oracle.check_event(
-                &observed,
-                EventContext { now: self.sim.elapsed(), is_idle: self.is_idle, has_undamaged_disk, has_disk_errors },
-            )?;
+            let Self { is_idle, is_quiet, .. } = *self;
+            let context =
+                EventContext { now: self.sim.elapsed(), is_idle, is_quiet, has_undamaged_disk, has_disk_errors };
+            self.oracle.check_event(&observed, context)?;
         }
         self.context.take_violation().map_or(Ok(()), |violation| Err(Verdict::Safety(vec![violation])))
     }
@@ -321,6 +381,11 @@ impl Runner<'_> {
         self.journal.read(|history| {
             history.entries[self.journal_cursor..].iter().for_each(|entry| self.progress.on_entry(entry));
             self.journal_cursor = history.entries.len();
+            if self.plan.mix.fanout_limit > 0 {
+                let deferring = history.ledger[self.ledger_cursor..].iter().filter(|entry| entry.defers_send());
+                deferring.for_each(|entry| self.health.on_deferred_send(entry.at));
+            }
+            self.ledger_cursor = history.ledger.len();
         });
         for host in self.context.failed_accepts.take() {
             self.health.on_failed_accept(&host, self.sim.elapsed());
@@ -338,15 +403,18 @@ impl Runner<'_> {
         self.stages.advance(stage);
     }
 
-    /// Steps until `check` passes. Fails if what it waits for stands still for one bound, or never comes to an end.
+    /// Steps until `check` passes. The faults and the workload stand still meanwhile, so the run fails if that never happens.
     ///
     /// A consumer that takes one message at a time may need any number of bounds. That is no livelock as long as the
     /// backlog keeps falling to new lows, which it cannot do for ever.
     fn step_until(&mut self, since: &str, check: impl Fn(&mut Self) -> Result<(), Pending>) -> Result<(), Verdict> {
         let start = self.sim.elapsed();
         let bound = self.plan.liveness_bound();
+        let frozen_time = self.plan.frozen_time();
+        let stall_limit = if self.plan.has_budgets() { STALL_BOUNDS * bound } else { frozen_time };
         let mut lowest_backlog = usize::MAX;
         let mut lowest_at = start;
+        let mut is_slow = false;
         while let Err(Pending { violation, advanced }) = check(self) {
             let now = self.sim.elapsed();
             let backlog = self.backlog();
@@ -354,12 +422,18 @@ impl Runner<'_> {
                 lowest_backlog = backlog;
                 lowest_at = now;
             }
-            let is_stalled = now > advanced.max(start) + bound;
-            if is_stalled || now > lowest_at + bound * LIVELOCK_BOUNDS {
-                let state = if is_stalled { "stalled" } else { "in a livelock" };
+            let stalled = now.saturating_sub(advanced.max(start));
+            let describe = || {
+                let state = if stalled > bound { "stalled" } else { "in a livelock" };
                 let text =
                     format!("{} ({state} {:.3?} after {since}; the bound is {bound:.3?})", violation.text, now - start);
-                return Err(Verdict::Liveness(Violation { text, ..violation.at(now) }));
+                Violation { text, ..violation.clone() }
+            };
+            if stalled > stall_limit || now > lowest_at + frozen_time {
+                return Err(Verdict::Liveness(describe().at(now)));
+            }
+            if stalled > bound && !std::mem::replace(&mut is_slow, true) {
+                self.slow_stages.push(Violation { at: None, ..describe() });
             }
             while self.sim.elapsed() < now + POLL_INTERVAL {
                 self.step()?;
@@ -376,7 +450,11 @@ impl Runner<'_> {
         })
     }
 
+    /// Takes one step. At the time at which the plan freezes, it instead finishes the run, and fails with its verdict.
     fn step(&mut self) -> Result<(), Verdict> {
+        if self.plan.freezes_at().is_some_and(|at| at <= self.sim.elapsed()) && !self.stages.is_frozen() {
+            return Err(self.run_frozen().err().unwrap_or(Verdict::Passed));
+        }
         self.context.sockets(|sockets| sockets.advance(self.sim.elapsed()));
         self.context.set_between_steps(None);
         let stepped = self.sim.step();

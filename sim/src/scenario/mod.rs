@@ -16,7 +16,7 @@ use restante_runtime::{BoxFuture, Disk, Host};
 use strum::VariantArray as _;
 
 pub use self::decoder::{FrameDecoder, FrameSummary, SizeDecoder, Traffic};
-pub use self::oracle::{EventContext, Oracle};
+pub use self::oracle::{EventContext, LongWaits, Oracle, Overdue};
 use crate::env::context;
 use crate::env::disk::Drive;
 use crate::env::object_store::Objects;
@@ -381,15 +381,27 @@ pub struct ClusterView {
 
 /// Lets clients observe and wait for the stages of the run.
 #[derive(Debug, Clone, Default)]
-pub struct Stages([Signal; Stage::VARIANTS.len()]);
+pub struct Stages {
+    reached: [Signal; Stage::VARIANTS.len()],
+    frozen: Signal,
+}
 
 impl Stages {
     pub(crate) fn advance(&self, stage: Stage) {
-        for (signal, at) in self.0.iter().zip(Stage::VARIANTS) {
+        for (signal, at) in self.reached.iter().zip(Stage::VARIANTS) {
             if *at <= stage && !signal.is_raised() {
                 signal.raise();
             }
         }
+    }
+
+    pub(crate) fn freeze(&self) {
+        self.frozen.raise();
+    }
+
+    /// Whether the run is frozen: no further stage follows, and clients start no further operation.
+    pub fn is_frozen(&self) -> bool {
+        self.frozen.is_raised()
     }
 
     /// The current stage.
@@ -400,13 +412,13 @@ impl Stages {
 
     /// Whether the run has reached or passed `stage`.
     pub fn have_reached(&self, stage: Stage) -> bool {
-        stage == Stage::Faults || self.0[stage as usize].is_raised()
+        stage == Stage::Faults || self.reached[stage as usize].is_raised()
     }
 
     /// Waits until the run reaches `stage`.
     pub async fn reached(&self, stage: Stage) {
         if stage != Stage::Faults {
-            self.0[stage as usize].raised().await;
+            self.reached[stage as usize].raised().await;
         }
     }
 }

@@ -16,10 +16,30 @@ pub struct EventContext {
     pub now: Duration,
     /// Whether the run is in the part of an idle period in which the cluster must be stable.
     pub is_idle: bool,
+    /// Whether the run is idle, and the cluster has been [quiet](crate::history::Activity) for a round trip.
+    pub is_quiet: bool,
     /// Whether the host has a disk that no fault has ever damaged.
     pub has_undamaged_disk: bool,
     /// Whether the host's process has received an injected I/O error.
     pub has_disk_errors: bool,
+}
+
+/// A wait that has exceeded the liveness bound.
+#[derive(Debug, Clone)]
+pub struct Overdue {
+    /// Describes the wait. Its time is that at which the bound was exceeded.
+    pub violation: Violation,
+    /// Whether the client still waits at the end of the history.
+    pub is_open: bool,
+}
+
+/// The waits of a run that were longer than expected, each list in the order in which they became so.
+#[derive(Debug, Clone, Default)]
+pub struct LongWaits {
+    /// Those that exceeded the latency budget of a fault, which fails the run.
+    pub over_budget: Vec<Violation>,
+    /// Those that exceeded the liveness bound. They fail the run only if they never end.
+    pub overdue: Vec<Overdue>,
 }
 
 /// Checks one run, step by step and at its end.
@@ -95,8 +115,8 @@ pub trait Oracle {
         Vec::new()
     }
 
-    /// Returns the operations in the history that took longer than the plan allows.
-    fn check_availability(&self, history: &History) -> Vec<Violation> {
-        Vec::new()
+    /// Returns the waits in the history that were longer than expected.
+    fn long_waits(&self, history: &History) -> LongWaits {
+        LongWaits::default()
     }
 }

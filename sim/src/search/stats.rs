@@ -20,6 +20,8 @@ const SEEDS_LISTED: usize = 8;
 pub struct RunSummary {
     /// How it failed, unless it passed.
     pub failure: Option<Failure>,
+    /// The plan's seed, if the run passed although a wait was overdue.
+    pub slow: Option<u64>,
     /// Simulated duration of the run.
     pub simulated: Duration,
     /// CPU time used.
@@ -34,10 +36,11 @@ impl RunSummary {
         let before = cpu_time();
         let outcome = run(plan, scenario, TraceOutput::Discard);
         let failure = Failure::of(plan, &outcome);
+        let slow = (failure.is_none() && !outcome.slow.is_empty()).then_some(plan.seed);
         let simulated = outcome.simulated;
         let coverage = Executed::new(plan, &outcome.history, outcome.coverage);
         drop(outcome.history);
-        Self { failure, simulated, cpu: cpu_time().saturating_sub(before), coverage }
+        Self { failure, slow, simulated, cpu: cpu_time().saturating_sub(before), coverage }
     }
 }
 
@@ -58,6 +61,8 @@ pub struct SearchStats {
     pub cpu: Duration,
     /// What the runs executed.
     pub coverage: Executed,
+    /// The seeds that passed although a wait was overdue.
+    pub slow: Vec<u64>,
     /// The failing seeds, by their [`symptom`].
     pub failed: BTreeMap<String, Vec<u64>>,
 }
@@ -68,6 +73,7 @@ impl SearchStats {
         self.runs += 1;
         self.simulated += summary.simulated;
         self.cpu += summary.cpu;
+        self.slow.extend(summary.slow);
         self.coverage.merge(&summary.coverage);
         if let Some(failure) = &summary.failure {
             self.failed.entry(symptom(&failure.verdict).unwrap_or_default()).or_default().push(failure.plan.seed);
@@ -81,7 +87,8 @@ impl fmt::Display for SearchStats {
         let simulated = self.simulated.as_secs_f64();
         let speed = self.runs as f64 / cpu;
         writeln!(f, "simulated {simulated:.0} s in {cpu:.1} s of CPU time: {speed:.2} seeds per CPU second")?;
-        for (symptom, seeds) in &self.failed {
+        let slow = (!self.slow.is_empty()).then_some(("passed, but slow", &self.slow));
+        for (symptom, seeds) in slow.into_iter().chain(self.failed.iter().map(|(symptom, seeds)| (&**symptom, seeds))) {
             let first: Vec<String> = seeds.iter().take(SEEDS_LISTED).map(u64::to_string).collect();
             let more = if seeds.len() > first.len() { " …" } else { "" };
             writeln!(f, "{:>6} × {symptom} (seeds {}{more})", seeds.len(), first.join(" "))?;

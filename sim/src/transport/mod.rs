@@ -9,7 +9,7 @@ pub(crate) mod http;
 mod library;
 mod mqtt;
 mod native;
-mod retry;
+pub(crate) mod retry;
 mod turns;
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! When and for how long a transport repeats a call, and what it reports when it gives up.
+//! The retry policy of all simulated clients: how long they wait, when they repeat a call, and what they report when they give up.
 
 use std::time::Duration;
 
@@ -8,7 +8,12 @@ use crate::history::Failure;
 use crate::plan::Plan;
 
 /// The longest pause before a retry. The first is a sixteenth of it.
-pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// How long a client tries before it gives up a call or a silent socket. By then its wait is overdue.
+pub(crate) fn give_up_time(plan: &Plan) -> Duration {
+    plan.liveness_bound() * 3 / 2
+}
 
 /// The attempts of one call.
 pub(super) struct Attempts {
@@ -19,9 +24,9 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    /// The attempts last longer than the liveness bound, plus the time that the call asks to `wait`.
+    /// The attempts last for [`give_up_time`], plus the time that the call asks to `wait`.
     pub fn new(plan: &Plan, wait: Duration) -> Self {
-        let deadline = runtime::now() + plan.liveness_bound() * 3 / 2 + wait;
+        let deadline = runtime::now() + give_up_time(plan) + wait;
         Self { deadline, pause: RETRY_DELAY / 16, is_uncertain: false }
     }
 

@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
@@ -19,18 +18,13 @@ use super::task::Task;
 use super::{admin_login, elapsed, name};
 use crate::history::amqp::{ChannelId, DIRECT_REPLY, Disposition, Message, Request, Response};
 use crate::history::{Action, Connect, Failure, Hangup, Observation, Reply, Stage};
-use crate::plan::{Feature, Plan, Protocol};
+use crate::plan::{Feature, Protocol};
 use crate::rng::seeded_rng;
 use crate::scenario::ClientContext;
 use crate::transport::amqp::{CHANNELS, Socket};
+use crate::transport::retry::{RETRY_DELAY, give_up_time};
 
 const STEPS_PER_OPERATION: usize = 2;
-const RETRY_DELAY: Duration = Duration::from_millis(100);
-
-/// When a client without heartbeats gives up a silent socket. The run would stall if it waited for a dead one beyond the bound.
-fn silence_timeout(plan: &Plan) -> Duration {
-    plan.liveness_bound() - RETRY_DELAY
-}
 
 /// The end of a connection.
 type Ended<T = ()> = Result<T, Hangup>;
@@ -106,7 +100,7 @@ impl Task {
         let server = self.plan().server_hosts().into_iter().choose(&mut self.rng)?;
         let ctx = ClientContext { rng: self.fork().rng, ..self.client.ctx.clone() };
         if let Some(mut socket) = Socket::open(ctx, id, login.clone(), &server).await {
-            let timeout = (2 * self.plan().round_trip()).min(silence_timeout(self.plan()));
+            let timeout = 2 * self.plan().round_trip();
             match runtime::timeout(timeout, socket.read()).await.unwrap_or(Err(Hangup::Timeout)) {
                 Ok((_, Response::Ok)) => {
                     self.write(Observation::Returned(id, Ok(Reply::Done)));
@@ -187,7 +181,7 @@ impl Connection {
             // Nothing may ever make room in a full queue.
             true => (plan.round_trip(), Hangup::Client),
             false if self.socket.has_heartbeats() => return self.read().await,
-            false => (silence_timeout(plan), Hangup::Timeout),
+            false => (give_up_time(plan), Hangup::Timeout),
         };
         runtime::timeout(timeout, self.read()).await.unwrap_or(Err(hangup))
     }

@@ -20,7 +20,6 @@ use restante_runtime as runtime;
 
 use super::connection::Connection;
 use super::probes::report;
-use super::stages::RETRY_DELAY;
 use super::task::{Task, until};
 use super::topology::{bind, declare_exchange, declare_queue, number, text};
 use super::{admin_login, elapsed, name};
@@ -28,6 +27,7 @@ use crate::checkers::limits::bystanders::{check_cost, deliveries_of};
 use crate::guarantee::Guarantee;
 use crate::history::{Action, CallId, Connect, Delivery, Label, Message, Observation, Reply, Settle, Source};
 use crate::plan::{BYSTANDER, Neighbour, Protocol, Shared, Trouble};
+use crate::transport::retry::RETRY_DELAY;
 
 /// The application's queue.
 const WORK: &str = "work";

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -15,12 +16,13 @@ use restante_proto::security::auth::Actor;
 use restante_proto::{Name, NamespaceId};
 use restante_runtime::BoxFuture;
 
-use super::admin_login;
 use super::consumer::WorkloadConsumer;
 use super::task::Task;
+use super::{admin_login, elapsed};
+use crate::env::runtime::for_call;
 use crate::history::{
     Action, Call, CallId, Closing, Connect, DeliveryId, Failure, Observation, Outcome, Reply, Sender, SessionOptions,
-    Source,
+    Source, is_answer,
 };
 use crate::plan::{Feature, Protocol};
 use crate::scenario::ClientContext;
@@ -92,15 +94,27 @@ impl Task {
         id
     }
 
+    /// Whether a call was given up in a frozen run. It is then repeated, so that a client's timeout does not end its wait.
+    fn must_repeat(&self, started: Duration, outcome: &Outcome) -> bool {
+        self.client.ctx.stages.is_frozen() && !is_answer(outcome) && elapsed() > started + self.plan().round_trip()
+    }
+
     /// Opens a connection. One with an MQTT session starts to consume at once.
     pub async fn connect(&mut self, connect: Connect, slot: Option<Slot>) -> Option<Arc<Connection>> {
         let Action::Connect(connect) = transport::restrict(connect.protocol, Action::Connect(connect))? else {
             unreachable!("a restricted action keeps its kind")
         };
-        let id = self.begin(None, Action::Connect(connect.clone()));
-        let ctx = ClientContext { rng: self.fork().rng, ..self.client.ctx.clone() };
-        let connected = Box::pin(self.client.connector.connect(ctx, id, connect.clone())).await;
-        self.write(Observation::Returned(id, connected.clone().map(|(_, reply)| reply)));
+        let (id, connected) = loop {
+            let id = self.begin(None, Action::Connect(connect.clone()));
+            let ctx = ClientContext { rng: self.fork().rng, ..self.client.ctx.clone() };
+            let started = elapsed();
+            let connected = Box::pin(self.client.connector.connect(ctx, id, connect.clone())).await;
+            let outcome = connected.clone().map(|(_, reply)| reply);
+            self.write(Observation::Returned(id, outcome.clone()));
+            if !self.must_repeat(started, &outcome) {
+                break (id, connected);
+            }
+        };
         let (transport, reply) = connected.ok()?;
         let actor = transport::actor_of(&self.model(), &connect).unwrap_or_default();
         let producers = Default::default();
@@ -197,9 +211,14 @@ impl Task {
             if let Action::Settle { consumer, delivery, .. } = action {
                 connection.settling.lock().insert(id, (consumer, delivery));
             }
-            let outcome = connection.transport.clone().call(id, action.clone()).await;
+            let started = elapsed();
+            let outcome = for_call(id.0, async { connection.transport.clone().call(id, action.clone()).await }).await;
             connection.settling.lock().remove(&id);
             self.write(Observation::Returned(id, outcome.clone()));
+            // A request also ends without an answer if no responder exists.
+            if self.must_repeat(started, &outcome) && !matches!(action, Action::Request { .. }) {
+                return self.call(connection, action).await;
+            }
             match (action, failure_of(&outcome)) {
                 (_, Some(Failure::Rejected(code))) if code.pattern().to_string().contains("Unauthenticated") => {
                     self.start_call(connection, Action::Close(connection.id, Closing::Graceful));

@@ -19,6 +19,7 @@ use super::draw::SHORT_PAUSE_MS;
 use super::name;
 use super::task::{Task, until};
 use super::tenants::PIPELINE;
+use crate::env::runtime::for_call;
 use crate::history::{
     Action, CallId, Closing, Delivery, DeliveryId, Label, Observation, Received, Reply, Settle, Source,
 };
@@ -129,7 +130,7 @@ impl Task {
     async fn read(mut self, connection: Arc<Connection>, consumer: Arc<WorkloadConsumer>) {
         while consumer.is_open() {
             self.write(Observation::Receiving(consumer.id));
-            let received = connection.transport.clone().receive(consumer.id).await;
+            let received = for_call(consumer.id.0, connection.transport.clone().receive(consumer.id)).await;
             self.write(Observation::Received(consumer.id, received.clone()));
             match received {
                 Received::Message(id, delivery) => {

@@ -1,7 +1,6 @@
 //! What a client does after the faults: it catches up, proves that the cluster serves, and reads what is left.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt as _;
@@ -21,8 +20,8 @@ use super::{admin_login, is_mqtt, name};
 use crate::checkers::timing::schedules::Occurrences;
 use crate::history::{Action, Closing, Failure, Message, Observation, Outcome, Reply, SessionOptions, Source, Stage};
 use crate::plan::{Feature, Protocol};
+use crate::transport::retry::RETRY_DELAY;
 
-pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Number of queries that the final comparison asks at once.
 const QUERIES_IN_FLIGHT: usize = 16;
 /// A queue whose rate limit allows fewer leases per second could not be drained within a stage.

@@ -15,7 +15,7 @@ use restante_runtime as runtime;
 use super::connection::{Connection, Slot};
 use super::draw::Draw;
 use super::swarm::Swarm;
-use crate::history::{Observation, Stage};
+use crate::history::{Activity, Observation, Stage};
 use crate::plan::{Feature, Plan};
 use crate::rng::{SeededRng, seeded_rng};
 use crate::scenario::ClientContext;
@@ -149,11 +149,20 @@ impl Task {
         !self.client.ctx.stages.have_reached(Stage::Core)
     }
 
-    /// Sleeps for `duration`, or until the safety phase ends.
+    /// Sleeps for `duration`, or until the safety phase ends. If that phase is frozen meanwhile, it never returns.
     pub async fn sleep(&self, duration: Duration) {
         if !duration.is_zero() {
             let _ = runtime::timeout(duration, self.client.ctx.stages.reached(Stage::Core)).await;
         }
+        if self.client.ctx.stages.is_frozen() && self.is_in_faults() {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Waits until the cluster is quiet, apart from half-open sockets, which may stay for as long as the stage lasts.
+    pub async fn until_quiet(&self) {
+        let journal = &self.client.ctx.journal;
+        until(|| matches!(journal.activity(Duration::ZERO), None | Some(Activity::HalfOpenSocket))).await;
     }
 
     /// Like [`Self::sleep`], for a random time of up to `max_ms`.

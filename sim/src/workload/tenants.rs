@@ -25,7 +25,7 @@ use restante_proto::security::permission::{self, Permission};
 use restante_proto::{Name, limits};
 
 use super::connection::{Connection, Slot};
-use super::task::{Task, until};
+use super::task::Task;
 use super::{is_mqtt, name};
 use crate::history::{Action, Connect, Message, Reply, SessionOptions, Settle, Source};
 use crate::plan::{Feature, GREEDY, MODEST, Protocol};
@@ -231,9 +231,7 @@ impl Task {
                     {}
                 }
             }
-            // The server deletes delayed messages in the background, and counts them in the tenant's storage until it is done.
-            let delayed = || self.model().holdings(Resource::DelayedMessages);
-            until(|| delayed().iter().all(|it| it.owner.namespace != admin.namespace())).await;
+            self.until_quiet().await;
             self.insist(&admin, usage(UsageQuery::Namespace)).await;
         }
         self.close_all().await;

@@ -34,6 +34,7 @@ const CORRUPTIONS: &[(&str, Corruption)] = corruptions! {
     "a return is not": Sent(_, Request::Publish { mandatory, .. }) => *mandatory = false;
     "overtaken a return": Received(_, response @ Response::Return(_)) => *response = Response::Blocked(false);
     "a confirm is not": Received(_, Response::Confirm { is_nack, .. }) => *is_nack ^= true;
+    "overtaken an earlier one": Received(_, Response::Confirm { multiple, .. }) => *multiple = false;
     "is missing": Received(_, response @ Response::Confirm { .. }) => *response = Response::Blocked(false);
     "an answer is not": Received(_, Response::Queue { messages, .. }) => *messages += 1000;
     "a delivery differs": Received(_, Response::Deliver { redelivered, .. }) => *redelivered ^= true;
@@ -57,6 +58,20 @@ fn each_corruption_breaks_its_rule() {
         let found = Vec::from_iter(check(&history, &plan).into_iter().map(|violation| violation.text));
         assert!(found.iter().any(|text| text.contains(rule)), "{rule}: {found:?}");
     }
+}
+
+#[test]
+fn ack_follows_earlier_publishes() {
+    let is_rejected = (1..=8).any(|seed| {
+        let text = PLAN.replace("seed 1", &format!("seed {seed}"));
+        let mut history = passes(&text).history;
+        // The journal now has every publish before every ack, and the log does not.
+        history.entries.sort_by_key(|entry| {
+            matches!(&entry.observation, Observation::Amqp(_, event) if matches!(**event, Sent(_, Request::Settle { .. })))
+        });
+        check(&history, &text.parse().unwrap()).iter().any(|it| it.text.starts_with("an ack has overtaken"))
+    });
+    assert!(is_rejected);
 }
 
 /// Six clients, of which some are connected to each server.

@@ -17,6 +17,8 @@ mod environment;
 mod failover;
 mod jobs;
 mod known_incidents;
+mod ledger_checkers;
+mod liveness;
 mod membership;
 mod mqtt_checker;
 mod object_store;

@@ -220,6 +220,7 @@ impl RequestSession {
         author: &Author,
         command: &Command<'_>,
     ) -> Result<Response, RequestError> {
+        self.caller.report_proposal(command);
         let encoded = frame::encode(command);
         let may_use_reserve = self.may_skip_backpressure(command, encoded.len());
         self.wait_for_capacity(|| may_use_reserve).await?;

@@ -23,7 +23,7 @@ use crate::message::PublishAck;
 use crate::session::{ClientSession, Output, Response, Token};
 use restante_proto::Sequence;
 use restante_proto::messaging::sharing::DeliveryOutcome;
-use restante_runtime::Instant;
+use restante_runtime::{Event, Instant};
 
 /// The locked state, and the clock that the session runs on.
 pub(crate) struct Shared {
@@ -140,6 +140,7 @@ impl Shared {
         let token = self.with_and_notify(|state, now| {
             let token = state.responses.add();
             work(&mut state.session, now, token);
+            restante_runtime::observe(|| Event::ClientRequest { request_id: state.session.request_id_of(token) });
             token
         });
         self.response(token)

@@ -290,6 +290,11 @@ fn put_request(control: &mut bytes::BytesMut, request: &Request) {
 }
 
 impl ClientSession {
+    /// The id of the outstanding request that completes with `token`.
+    pub fn request_id_of(&self, token: Token) -> Option<RequestId> {
+        self.requests.pending.values().rfind(|pending| pending.token == Some(token)).map(|pending| pending.request_id)
+    }
+
     /// Submits an application request with the configured timeout.
     pub(super) fn request(&mut self, now: Duration, kind: RequestKind, token: Token) {
         if let Some(error) = self.unusable() {

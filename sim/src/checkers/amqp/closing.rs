@@ -20,7 +20,7 @@ use crate::history::{Action, Hangup, StartedFault};
 use crate::plan::{Fault, NetworkFault};
 
 impl<'a> Socket<'a> {
-    fn is_disturbed(&self, by: Duration) -> bool {
+    pub(super) fn is_disturbed(&self, by: Duration) -> bool {
         self.audit.is_disturbed(self.record, self.record.start.at, by)
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use restante_model::Event;
+use restante_model::{Ending, Event};
 use restante_proto::queue::{Nack, Settlement};
 use restante_proto::request::command::Command;
 use restante_proto::{ConsumerId, Tag};
@@ -44,6 +44,7 @@ impl<'a> Connection<'a> {
             }
         }
         let delivered = self.follow(&consumers)?;
+        self.socket.commands.iter().try_for_each(|logged| self.check_acks(logged, &delivered))?;
         self.socket.commands.iter().try_for_each(|logged| self.check_settlements(logged, &consumers, &delivered))?;
         consumers.iter().try_for_each(|(id, opener)| {
             self.grants(*id).try_for_each(|(lease, grant)| self.check_lease(opener, *lease, grant, &delivered))?;
@@ -138,6 +139,15 @@ impl<'a> Connection<'a> {
             }
             Request::Recover if at < asked.end => Some((asked, Disposition::Requeue)),
             _ => None,
+        })
+    }
+
+    /// Checks the place in the log of each of the client's acks that `logged` commits.
+    fn check_acks(&self, logged: &Logged<'_>, delivered: &Delivered<'_>) -> Checked {
+        logged.step.events.iter().try_for_each(|event| {
+            let &Event::LeaseEnded { consumer, tag, cause: Ending::Acked, .. } = event else { return Ok(()) };
+            let Some((_, Some((asked, Disposition::Ack)))) = delivered.get(&(consumer, tag)) else { return Ok(()) };
+            self.check_ack_order(asked, logged)
         })
     }
 

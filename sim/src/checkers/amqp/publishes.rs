@@ -10,6 +10,7 @@ use restante_proto::{SendOutcome, SendRejection};
 
 use super::{Asked, Connection, messages};
 use crate::checkers::audit::{Checked, Moment};
+use crate::checkers::log::Logged;
 use crate::checkers::messages::sends::Sent;
 use crate::checkers::security::authorized::is_denied;
 use crate::guarantee::Guarantee::{Deduplicated, Durable, Honest, Ordered};
@@ -61,6 +62,28 @@ impl<'a> Connection<'a> {
             let Request::Publish { message, mandatory } = asked.request else { return None };
             Some(Publish { asked, message, is_mandatory: *mandatory, sent: sends.remove(&Label::of(&message.body)) })
         }))
+    }
+
+    fn has_confirms(&self, channel: ChannelId) -> bool {
+        self.socket.sent.iter().any(|it| it.channel == channel && *it.request == Request::SelectConfirms)
+    }
+
+    /// Checks that the ack `asked`, which `logged` commits, follows the earlier publishes of its channel and of all channels
+    /// without confirms. A connection that a quota or a full disk may have blocked lets its acks pass.
+    pub(super) fn check_ack_order(&self, asked: &Asked<'_>, logged: &Logged<'_>) -> Checked {
+        let socket = self.socket;
+        let later = socket.commands.iter().skip_while(|it| !std::ptr::eq(it.step, logged.step));
+        let mut sends = later.flat_map(Sent::all_of).filter(|sent| !sent.is_duplicate);
+        let overtaken = sends.find_map(|sent| {
+            let label = Label::of_content(&sent.content);
+            socket.sent.iter().take_while(|it| it.sent < asked.sent).find(|it| {
+                matches!(it.request, Request::Publish { message, .. } if Label::of(&message.body) == label)
+                    && (it.channel == asked.channel || !self.has_confirms(it.channel))
+            })
+        });
+        let Some(publish) = overtaken else { return Ok(()) };
+        let may_be_blocked = socket.is_held_back(logged.at) || socket.is_disturbed(logged.at);
+        socket.require(may_be_blocked, Ordered, logged.at, "an ack has overtaken an earlier publish", publish.request)
     }
 
     pub(super) fn check_publishes(&self) -> Checked {
@@ -123,7 +146,7 @@ impl<'a> Connection<'a> {
 
     fn check_confirms(&self, channel: ChannelId, publishes: &[Publish<'_>]) -> Checked {
         let socket = self.socket;
-        let has_confirms = socket.sent.iter().any(|it| it.channel == channel && *it.request == Request::SelectConfirms);
+        let has_confirms = self.has_confirms(channel);
         let mut unconfirmed = BTreeMap::from_iter((1..).zip(publishes).filter(|_| has_confirms));
         let is_returned =
             |it: &&Publish<'_>| it.is_mandatory && it.disposition(self.audit.end) == Some(Disposition::Unroutable);
@@ -151,6 +174,8 @@ impl<'a> Connection<'a> {
                 socket.require(is_in_order, Honest, at.at, "a confirm has overtaken a return", message)?;
                 socket.check_wait(asked.sent.at..at.at, "a confirm", message)?;
             }
+            let is_oldest = unconfirmed.range(..tag).next().is_none();
+            socket.require(is_oldest, Ordered, at.at, "a confirm has overtaken an earlier one", response)?;
         }
         let end = socket.failed_at(channel).unwrap_or(socket.closed).at;
         unconfirmed.into_values().chain(unreturned).try_for_each(|Publish { asked, message, .. }| {

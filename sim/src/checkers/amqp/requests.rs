@@ -191,7 +191,10 @@ impl<'a> Connection<'a> {
                 return Some(Err(RoutingError::ReservedName.into()));
             }
             Request::Change(change) => {
-                let events = state.dry_run(self.actor, &frame::encode(&self.operation(change).command(0)))?;
+                // A server answers an equal declaration by a read, which may also reflect the end of the connection.
+                let connection = Some(self.id).filter(|id| state.connections.contains_key(id));
+                let operation = Operation::Routing { connection, change: change.clone().into() };
+                let events = state.dry_run(self.actor, &frame::encode(&operation.command(0)))?;
                 return events
                     .iter()
                     .find_map(|it| if let Event::Responded { result, .. } = it { outcome_of(result) } else { None });

@@ -1,6 +1,8 @@
-//! P6 (available): while a client must make progress, nothing keeps it waiting for longer than the liveness bound.
+//! P6 (available): how long a client waits while it must make progress. In a plan with budgets, a wait of the client library
+//! must stay within that of the last fault. In every plan, a wait beyond the liveness bound is overdue, and the runner finds out
+//! whether it would ever end.
 //!
-//! That holds for its calls and for what its consumers are owed. Calls that end without an answer and follow each other
+//! A client waits for its calls and for what its consumers are owed. Calls that end without an answer and follow each other
 //! closely are one wait. Time that a call asks to wait, or that a quota imposes, does not count. On slow
 //! links, and from a majority that is slow or lossy, a client that waits only needs some answer or message within each bound.
 
@@ -14,13 +16,15 @@ use restante_runtime::Event;
 
 use crate::checkers::audit::{Audit, Record};
 use crate::checkers::calls::links::{at_tag, commands_of};
+use crate::checkers::log::Logged;
 use crate::checkers::messages::deliveries;
 use crate::checkers::mqtt;
 use crate::checkers::security::authorized::last_throttled;
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{Action, ActionKind, DeliveryId, Pace, Reply, Settle, is_answer};
 use crate::observed::Observed;
-use crate::plan::Protocol;
+use crate::plan::{Fault, GENERAL_BUDGET, Protocol};
+use crate::scenario::{LongWaits, Overdue};
 
 /// A call continues the wait of an unanswered one if it starts within this time of that one's end.
 const RETRY_GAP: Duration = Duration::from_millis(250);
@@ -33,14 +37,20 @@ pub(crate) struct Wait {
     pub what: String,
     pub during: Range<Duration>,
     pub subjects: Vec<Subject>,
+    /// From when a budget applies. That is never for the simulator's own clients, whose timeouts must not count against servers.
+    pub budgeted_from: Option<Duration>,
 }
 
-/// Returns the waits that exceeded the bound, in the order in which they did.
-pub(crate) fn check(audit: &Audit<'_>) -> Vec<Violation> {
-    let waits = calls(audit).into_iter().chain(deliveries::waits(audit)).chain(mqtt::waits(audit));
-    let mut violations: Vec<_> = waits.filter_map(|wait| overrun(audit, wait)).collect();
-    violations.sort_by_key(|violation| violation.at);
-    violations
+/// Returns the waits that exceeded their budget or the bound.
+pub(crate) fn check(audit: &Audit<'_>) -> LongWaits {
+    let waits = [calls(audit), deliveries::waits(audit), mqtt::waits(audit)].concat();
+    let has_budgets = audit.plan.has_budgets();
+    let budgeted = waits.iter().filter(|_| has_budgets);
+    let mut over_budget = Vec::from_iter(budgeted.filter_map(|wait| over_budget(audit, wait)));
+    over_budget.sort_by_key(|violation| violation.at);
+    let mut overdue = Vec::from_iter(waits.iter().filter_map(|wait| overdue(audit, wait)));
+    overdue.sort_by_key(|it| it.violation.at);
+    LongWaits { over_budget, overdue }
 }
 
 /// Checks one event from a host.
@@ -54,25 +64,60 @@ pub(crate) fn read(observed: &Observed) -> Result<(), String> {
     Ok(())
 }
 
-fn overrun(audit: &Audit<'_>, Wait { client, what, during, subjects }: Wait) -> Option<Violation> {
-    let periods = |pace| audit.history.health.required(&client, pace).into_iter().map(move |period| (pace, period));
-    periods(Pace::Fast).chain(periods(Pace::Slow)).find_map(|(pace, period)| {
-        let overlap = period.start.max(during.start)..period.end.min(during.end);
+impl Wait {
+    /// Its part within each period in which its client had to make progress.
+    fn required(&self, audit: &Audit<'_>, pace: Pace) -> Vec<Range<Duration>> {
+        let periods = audit.history.health.required(&self.client, pace).into_iter();
+        periods.map(|period| period.start.max(self.during.start)..period.end.min(self.during.end)).collect()
+    }
+
+    fn violation(&self, text: String, at: Duration) -> Violation {
+        Violation { subjects: self.subjects.clone(), ..Violation::new(Guarantee::Available, text).at(at) }
+    }
+}
+
+/// The budget starts again whenever a fault starts or ends.
+fn over_budget(audit: &Audit<'_>, wait: &Wait) -> Option<Violation> {
+    let edges =
+        audit.history.faults.iter().flat_map(|it| [it.during.start, it.during.end].map(|at| (at, Some(&it.fault))));
+    let edges = Vec::from_iter([(Duration::ZERO, None)].into_iter().chain(edges).chain([(Duration::MAX, None)]));
+    let Wait { client, what, .. } = wait;
+    let budgeted_from = wait.budgeted_from?;
+    wait.required(audit, Pace::Fast).into_iter().find_map(|part| {
+        edges.iter().zip(&edges[1..]).find_map(|((from, fault), (to, _))| {
+            let (start, end) = (part.start.max(*from).max(budgeted_from), part.end.min(*to));
+            let budget = fault.map_or(GENERAL_BUDGET, Fault::budget);
+            (end.saturating_sub(start) > budget).then(|| {
+                let cause = fault.map_or("the start".to_owned(), |fault| format!("`{fault}`"));
+                let text = format!(
+                    "a client waited longer than its budget for {what}: {client} could reach a healthy majority from \
+                     {start:.3?} to {end:.3?}, and the budget after {cause} is {budget:.3?}"
+                );
+                wait.violation(text, start + budget)
+            })
+        })
+    })
+}
+
+fn overdue(audit: &Audit<'_>, wait: &Wait) -> Option<Overdue> {
+    let Wait { client, what, .. } = wait;
+    let parts = |pace| wait.required(audit, pace).into_iter().map(move |part| (pace, part));
+    parts(Pace::Fast).chain(parts(Pace::Slow)).find_map(|(pace, part)| {
         let (bound, majority) = match pace {
             Pace::Fast => (audit.plan.liveness_bound(), "a healthy"),
             Pace::Slow => (audit.plan.slow_progress_bound(), "a slow"),
         };
         let is_long = |part: &Range<Duration>| part.end.saturating_sub(part.start) > bound;
-        let timed = Some(overlap).filter(is_long).map(|overlap| match pace {
-            Pace::Fast => audit.timed_part(&client, overlap),
-            Pace::Slow => audit.stall(&client, overlap),
+        let timed = Some(part).filter(is_long).map(|part| match pace {
+            Pace::Fast => audit.timed_part(client, part),
+            Pace::Slow => audit.stall(client, part),
         });
         let Range { start, end } = timed.filter(is_long)?;
         let text = format!(
             "a client waited too long for {what}: {client} could reach {majority} majority from {start:.3?} to {end:.3?}, and \
              the bound is {bound:.3?}"
         );
-        Some(Violation { subjects: subjects.clone(), ..Violation::new(Guarantee::Available, text).at(start + bound) })
+        Some(Overdue { violation: wait.violation(text, start + bound), is_open: audit.end.at <= end + RETRY_GAP })
     })
 }
 
@@ -135,7 +180,10 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
             unanswered.insert(key, during.clone());
         }
         let what = format!("the answer to {:?} over {}", ActionKind::from(record.action), record.protocol());
+        // The workload may first try for a round trip to start the library with the address of only one server.
+        let own_attempt = audit.round_trip * u32::from(matches!(record.action, Action::Connect(_)));
         waits.push(Wait {
+            budgeted_from: (record.protocol() == Protocol::Library).then_some(during.start + own_attempt),
             client: record.process.client.clone(),
             what,
             during,
@@ -151,19 +199,13 @@ fn last_window_opened(audit: &Audit<'_>, record: &Record<'_>, since: Duration) -
     let Action::Send { messages, .. } = record.action else { return None };
     let window = audit.state(record.start.applied).quotas.producer_max_in_flight as usize;
     let held_back = messages.len().checked_sub(window)?;
-    let own = Vec::from_iter(commands_of(audit, audit.call(record.handle())).filter_map(|it| it.opened_producer()));
-    let mut outcomes = Vec::new();
-    for logged in audit.log.commands.iter().filter(|it| since < it.at && it.at <= record.end.at) {
-        for event in &logged.step.events {
-            if let restante_model::Event::Sent { producer, result: Ok(_), duplicate: false, .. } = event
-                && own.contains(producer)
-            {
-                outcomes.push((*producer, logged.at));
-            }
-        }
-    }
-    // Producers that were opened together under one name cannot be told apart.
-    own.iter().filter_map(|id| outcomes.iter().filter(|it| it.0 == *id).take(held_back).map(|it| it.1).max()).max()
+    let own = commands_of(audit, audit.call(record.handle())).find_map(Logged::opened_producer)?;
+    let commands = audit.log.commands.iter().filter(|it| since < it.at && it.at <= record.end.at);
+    let events = commands.flat_map(|logged| logged.step.events.iter().map(|event| (logged.at, event)));
+    let outcomes = events.filter(|(_, event)| {
+        matches!(event, restante_model::Event::Sent { producer, result: Ok(_), duplicate: false, .. } if *producer == own)
+    });
+    outcomes.take(held_back).map(|(at, _)| at).last()
 }
 
 /// The last time during a call at which the storage limits had no room for its result. The client library waits for room.
@@ -180,7 +222,7 @@ fn backpressured_until(audit: &Audit<'_>, record: &Record<'_>) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Call, CallId, Connect, Entry, Failure, History, Observation, Process, Reply};
+    use crate::history::{Call, CallId, Connect, Entry, Failure, History, Observation, Process, Reply, StartedFault};
     use crate::plan::{Plan, Protocol};
 
     /// Whether connects pass that last from one second to another, of which only the last succeeds. The bound is 5.6 s.
@@ -189,6 +231,10 @@ mod tests {
     }
 
     fn passes_at(pace: Pace, required: &[(u64, u64)], attempts: &[(u64, u64)]) -> bool {
+        check(&Audit::new(&connects(pace, required, attempts), &Plan::default())).overdue.is_empty()
+    }
+
+    fn connects(pace: Pace, required: &[(u64, u64)], attempts: &[(u64, u64)]) -> History {
         let mut history = History::default();
         let second = Duration::from_secs;
         required.iter().for_each(|(from, to)| history.health.require("client1", pace, second(*from)..second(*to)));
@@ -211,7 +257,23 @@ mod tests {
                 history.entries.push(Entry { at: second(*at), applied: 0, process, observation });
             }
         }
-        check(&Audit::new(&history, &Plan::default())).is_empty()
+        history
+    }
+
+    #[test]
+    fn each_kind_of_fault_has_its_budget() {
+        let is_within = |settings: &str, fault: &str, wait: (u64, u64)| {
+            let plan: Plan = format!("election-timeout default\n{settings}\nat 4s for 5s {fault}").parse().unwrap();
+            let mut history = connects(Pace::Fast, &[(0, 30)], &[wait]);
+            let during = Duration::from_secs(4)..Duration::from_secs(9);
+            history.faults.push(StartedFault { fault: plan.faults[0].fault.clone(), during });
+            check(&Audit::new(&history, &plan)).over_budget.is_empty()
+        };
+        for (fault, budget) in [("bounce a", 1), ("crash a", 2), ("one-way a > b", 3)] {
+            assert!(is_within("", fault, (3, 4 + budget)) && !is_within("", fault, (3, 5 + budget)), "{fault}");
+        }
+        assert!(is_within("", "bounce a", (8, 10)), "the budget starts again at the end of a fault");
+        assert!(is_within("work-limit 1", "bounce a", (4, 9)), "a scaled-down plan has no budgets");
     }
 
     #[test]

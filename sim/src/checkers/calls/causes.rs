@@ -3,7 +3,7 @@
 //! The model derives attempts, redeliveries and presence from commands and timers. So those have a cause if every
 //! attach, settlement, detach, lost connection and expired lease has one. Sends are left to [`sends`](crate::checkers::messages::sends).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use restante_model::{Ending, Event, Need, Removal, needs};
@@ -29,7 +29,7 @@ use crate::history::{Action, CallId, DROPPED, DeliveryId, Reply, Settle, Source}
 use crate::plan::{Feature, Protocol};
 
 pub(in crate::checkers) fn check(audit: &Audit<'_>) -> Vec<Violation> {
-    let mut used = Matching::default();
+    let mut used = BTreeSet::new();
     audit.log.commands.iter().filter_map(|logged| Suspect { audit, logged }.check(&mut used).err()).collect()
 }
 
@@ -43,26 +43,6 @@ fn is_rejected(record: &Record<'_>) -> bool {
     matches!(record.outcome, Some(Ok(Reply::Sent(outcomes))) if outcomes.iter().flatten().any(|it| it.is_rejection()))
 }
 
-/// Gives each applied operation a call of its own, by bipartite matching. No fixed choice would do, because concurrent
-/// calls may each explain some of the same commands. A key is an assigned call, and its value lists all calls that could
-/// have caused that operation.
-#[derive(Debug, Clone, Default)]
-struct Matching(BTreeMap<CallId, Vec<CallId>>);
-
-impl Matching {
-    /// Adds an operation, and returns whether all operations can still have different calls.
-    fn add(&mut self, possible: Vec<CallId>) -> bool {
-        self.assign(possible, &mut BTreeSet::new())
-    }
-
-    fn assign(&mut self, possible: Vec<CallId>, tried: &mut BTreeSet<CallId>) -> bool {
-        let call = possible.iter().copied().find(|call| {
-            tried.insert(*call) && self.0.get(call).cloned().is_none_or(|displaced| self.assign(displaced, tried))
-        });
-        call.map(|call| self.0.insert(call, possible)).is_some()
-    }
-}
-
 /// A command whose cause is sought.
 #[derive(Clone, Copy)]
 struct Suspect<'b, 'a> {
@@ -72,7 +52,7 @@ struct Suspect<'b, 'a> {
 
 impl<'b, 'a> Suspect<'b, 'a> {
     /// `used` has the calls whose operation has been applied.
-    fn check(self, used: &mut Matching) -> Checked {
+    fn check(self, used: &mut BTreeSet<CallId>) -> Checked {
         let events = &self.logged.step.events;
         let mut names = events.iter().filter_map(|event| event.place()?.address.name());
         match self.logged.command {
@@ -172,16 +152,20 @@ impl<'b, 'a> Suspect<'b, 'a> {
         )
     }
 
-    fn check_operation(self, operation: &Operation, used: &mut Matching) -> Checked {
+    fn check_operation(self, operation: &Operation, used: &mut BTreeSet<CallId>) -> Checked {
         let Self { audit, logged } = self;
         if self.is_implied(operation) {
             return Ok(());
         }
         let rule = "an operation in the log is not what a client asked for";
-        let mut calls = Vec::from_iter(self.earlier().filter(|record| is_command_of(audit, record, logged)));
-        if let Operation::CommitCursor { .. } = operation {
-            calls.retain(|record| matches!(record.action, Action::Operate(_)));
-        }
+        let mut calls = logged.command.request_id().into_iter().flat_map(|id| audit.calls_with(id));
+        let call = calls.find(|it| !matches!(it.action, Action::Settle { .. }) && is_command_of(audit, it, logged));
+        // A nack of an inbox's message is known by its delivery.
+        let nacks = self.earlier().filter(|it| {
+            matches!((operation, it.action), (Operation::NackInbox { .. }, Action::Settle { .. }))
+                && is_command_of(audit, it, logged)
+        });
+        let calls = call.map_or_else(|| Vec::from_iter(nacks), |call| vec![call]);
         self.require_call(calls.iter().copied(), Guarantee::Honest, rule)?;
         let is_repeated = logged.step.events.iter().any(|event| matches!(event, Event::Repeated));
         // A registration over HTTP assigns a client that exists, and reports that it did.
@@ -201,11 +185,10 @@ impl<'b, 'a> Suspect<'b, 'a> {
             Some(Ok(reply)) if *reply != Reply::Unconfirmed => record.end.known,
             _ => usize::MAX,
         };
-        let possible = calls.iter().filter(|it| !it.has_failed() && logged.state <= deadline(it));
-        let possible = Vec::from_iter(possible.map(|record| record.id));
+        let cause = calls.iter().find(|it| !it.has_failed() && logged.state <= deadline(it) && !used.contains(&it.id));
+        let has_cause = cause.is_some();
         // Only the last step of an operation uses its call up.
-        let has_cause =
-            if logged.partial_outcome().is_none() { used.add(possible) } else { used.clone().add(possible) };
+        used.extend(cause.filter(|_| logged.partial_outcome().is_none()).map(|it| it.id));
         self.require(has_cause, Guarantee::Deduplicated, "an operation took effect twice, or although it failed")
             .map_err(|violation| {
                 calls.iter().rev().take(2).fold(violation, |violation, it| violation.about(Subject::Call(it.id.0)))
@@ -251,14 +234,11 @@ impl<'b, 'a> Suspect<'b, 'a> {
 
     /// A producer that the application holds is closed only once it lets go.
     fn may_close(self, producer: Id) -> bool {
-        let opens_only = |record: &&Record<'_>| {
-            let opened = BTreeSet::from_iter(commands_of(self.audit, record).filter_map(Logged::opened_producer));
-            opened == [producer].into()
+        let opens = |record: &&Record<'_>| {
+            matches!(record.action, Action::OpenProducer(_))
+                && commands_of(self.audit, record).any(|logged| logged.opened_producer() == Some(producer))
         };
-        self.earlier()
-            .filter(|it| matches!(it.action, Action::OpenProducer(_)))
-            .filter(opens_only)
-            .all(|it| self.may_have_left(it))
+        self.earlier().filter(opens).all(|it| self.may_have_left(it))
     }
 
     /// A commit passes no message that the application has not acked.
@@ -512,19 +492,5 @@ impl<'b, 'a> Suspect<'b, 'a> {
         });
         self.require(is_true, Guarantee::Deduplicated, "a detach misstates what the application has received")?;
         self.check_started(consumer, Tag(delivered))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn earlier_operation_gives_up_the_only_call_of_a_later_one() {
-        let mut matching = Matching::default();
-        let mut add = |calls: &[u64]| matching.add(Vec::from_iter(calls.iter().map(|id| CallId(*id))));
-        assert!(add(&[1, 2]) && add(&[1]));
-        assert!(!add(&[1, 2]) && !add(&[]));
-        assert!(add(&[2, 3]));
     }
 }

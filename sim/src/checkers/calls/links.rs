@@ -1,7 +1,7 @@
 //! Which consumers in the log belong to which calls, and which commands a call may produce.
 //!
-//! Nothing in a command names its call. So if two calls race with the same arguments, each is given the commands of
-//! both, and a check passes if it does for one of them.
+//! An operation belongs to the call for which its request id was made. Its arguments must then be those of the call. A
+//! settlement is known by its delivery. The client library repeats an attach under new ids, so that can belong to any equal call.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -107,10 +107,12 @@ pub(in crate::checkers) fn commands_of<'b, 'a>(
 /// Whether a command other than a send does what a call asks for, with all of its options.
 pub(in crate::checkers) fn is_command_of(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_>) -> bool {
     record.may_cause(logged)
+        && has_request_id_of(audit, record, logged)
         && match (record.action, logged.operation()) {
             (Action::Operate(asked), Some(applied)) => {
-                is_same_operation(record, asked, applied)
+                (is_same_operation(record, asked, applied) && !restarts_deletion(audit, record, logged))
                     || is_downgraded(audit, record, asked, applied)
+                    || continues_deletion(audit, record, logged)
                     || continues_redrive(audit, record, logged)
                     || continues_change(audit, record, logged)
             }
@@ -122,6 +124,29 @@ pub(in crate::checkers) fn is_command_of(audit: &Audit<'_>, record: &Record<'_>,
         }
 }
 
+/// Whether the request id of a command allows it to belong to `record`.
+fn has_request_id_of(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_>) -> bool {
+    let mut calls = logged.command.request_id().into_iter().flat_map(|id| audit.calls_with(id));
+    match record.action {
+        Action::Settle { .. } => true,
+        Action::Consume(_) => {
+            let mut own = calls.filter(|call| call.may_cause(logged)).peekable();
+            own.peek().is_none() || own.any(|call| call.id == record.id || call.handle() == record.id)
+        }
+        _ => calls.any(|call| call.id == record.id),
+    }
+}
+
+/// The commands before `logged` whose request ids were made for `record`.
+fn earlier_steps<'b, 'a>(
+    audit: &'b Audit<'a>,
+    record: &'b Record<'a>,
+    logged: &Logged<'_>,
+) -> impl Iterator<Item = &'b Logged<'a>> {
+    let earlier = audit.log.between(record.start.applied, logged.state - 1).iter();
+    earlier.filter(|step| record.may_cause(step) && has_request_id_of(audit, record, step))
+}
+
 /// Whether a cluster that is not fully upgraded has replaced a nack with the closest one of 0.2.
 fn is_downgraded(audit: &Audit<'_>, record: &Record<'_>, asked: &Operation, applied: &Operation) -> bool {
     let mut older = asked.clone();
@@ -130,26 +155,41 @@ fn is_downgraded(audit: &Audit<'_>, record: &Record<'_>, asked: &Operation, appl
     may_be_downgraded(audit, record) && is_same_operation(record, &older, applied)
 }
 
-/// Whether a redrive starts where an earlier step of the call has stopped.
-fn continues_redrive(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_>) -> bool {
-    let Action::Operate(asked @ Operation::Redrive { queue: source, to: target, .. }) = record.action else {
+/// Whether a step of a deletion says when an earlier step of the call began.
+fn continues_deletion(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_>) -> bool {
+    let (
+        Action::Operate(Operation::DeleteObjects { user, resource, key, .. }),
+        Some(Operation::DeleteObjects { user: other, resource: kind, key: only, as_of }),
+    ) = (record.action, logged.operation())
+    else {
         return false;
     };
-    let range_of = |step: &Logged<'_>| match step.operation()? {
-        Operation::Redrive { queue, to, from, up_to } if (queue, to) == (source, target) => Some(*from).zip(*up_to),
-        _ => None,
+    let began_then = |step: &Logged<'_>| matches!(step.partial_outcome(), Some(Outcome::Removed { as_of: began, .. }) if began == as_of);
+    (user, resource, key) == (other, kind, only) && earlier_steps(audit, record, logged).any(began_then)
+}
+
+/// Whether the client library starts a deletion anew after a step of it. It could then chase new objects for ever.
+/// The other clients start anew when they repeat the whole call.
+fn restarts_deletion(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_>) -> bool {
+    let is_other_step = |step: &Logged<'_>| {
+        step.partial_outcome().is_some() && step.command.request_id() != logged.command.request_id()
     };
-    let Some(range) = range_of(logged) else { return false };
-    // Concurrent redrives can stop at the same offsets, so tracing each step back to the first takes exponential time.
-    let mut remaining = BTreeSet::new();
-    for step in audit.log.between(record.start.applied, logged.state - 1).iter().filter(|it| record.may_cause(it)) {
-        let Some(Outcome::Redriven { next: Some(next), .. }) = step.partial_outcome() else { continue };
-        let is_first = step.operation().is_some_and(|applied| is_same_operation(record, asked, applied));
-        if is_first || range_of(step).is_some_and(|range| remaining.contains(&range)) {
-            remaining.insert(*next);
-        }
-    }
-    remaining.contains(&range)
+    record.protocol() == Protocol::Library
+        && matches!(logged.operation(), Some(Operation::DeleteObjects { .. }))
+        && earlier_steps(audit, record, logged).any(is_other_step)
+}
+
+/// Whether a redrive starts where an earlier step of the call has stopped.
+fn continues_redrive(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_>) -> bool {
+    let (
+        Action::Operate(Operation::Redrive { queue: source, to: target, .. }),
+        Some(Operation::Redrive { queue, to, from, up_to: Some(up_to) }),
+    ) = (record.action, logged.operation())
+    else {
+        return false;
+    };
+    let stops_there = |step: &Logged<'_>| matches!(step.partial_outcome(), Some(Outcome::Redriven { next, .. }) if *next == Some((*from, *up_to)));
+    (queue, to) == (source, target) && earlier_steps(audit, record, logged).any(stops_there)
 }
 
 /// Whether a step of a bulk action has the jobs that an earlier step of the call has not reached.
@@ -159,22 +199,16 @@ fn continues_change(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_>)
     else {
         return false;
     };
-    let mut earlier =
-        audit.log.between(record.start.applied, logged.state - 1).iter().filter(|it| record.may_cause(it));
     asked.jobs.ends_with(&change.jobs)
         && **change == (JobChange { jobs: change.jobs.clone(), ..(**asked).clone() })
-        && earlier.any(|it| it.remaining_change().as_ref() == Some(&**change))
+        && earlier_steps(audit, record, logged).any(|it| it.remaining_change().as_ref() == Some(&**change))
 }
 
 fn is_same_operation(record: &Record<'_>, asked: &Operation, applied: &Operation) -> bool {
-    use Operation::{AssignServer, DeleteObjects, Deregister, Redrive, Register};
+    use Operation::{AssignServer, Deregister, Redrive, Register};
     match (asked, applied) {
         _ if asked == applied => true,
-        // The later steps of a deletion say when it began.
-        (DeleteObjects { user, resource, key, .. }, DeleteObjects { user: other, resource: kind, key: only, .. }) => {
-            (user, resource, key) == (other, kind, only)
-        }
-        // No offset is 0. This must hold for every protocol, or a command could be given to the wrong one of two calls.
+        // No offset is 0.
         (Redrive { queue, to, from, up_to }, Redrive { queue: other, to: target, from: first, up_to: last }) => {
             (queue, to, from.0.max(1), up_to) == (other, target, first.0.max(1), last)
         }

@@ -1,5 +1,7 @@
 //! P1 and P5: a call that succeeds has a command that was applied during the call, and returns the model's result.
 
+use std::collections::BTreeMap;
+
 use restante_model::{Event, Model, Owner, Response};
 use restante_proto::request::operation::{Operation, Outcome};
 
@@ -32,7 +34,7 @@ pub(in crate::checkers) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Chec
         }
         (Action::Close(handle, Closing::Graceful), _) => return check_close(audit, record, audit.call(*handle)),
         (_, Reply::Operated(outcome)) => {
-            results.any(|result| matches!(result, Ok(Response::Operated(it)) if totals(audit, record, it).iter().any(|it| outcome.matches(it))))
+            commands_of(audit, record).filter_map(|last| total(audit, record, last)).any(|it| outcome.matches(&it))
         }
         // The HTTP API treats the producers of servers as closed.
         (Action::Operate(Operation::CloseProducer { producer }), _) if record.is_http() && expected.is_none() => audit
@@ -56,7 +58,8 @@ pub(in crate::checkers) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Chec
             })
         }),
         (Action::Settle { settle: Settle::Nack(_), .. }, _) => {
- results.any(Result::is_ok) && !is_unapplied(audit, record, record.end.known) }
+            results.any(Result::is_ok) && !is_unapplied(audit, record, record.end.known)
+        }
         (Action::Settle { .. }, _) => results.any(Result::is_ok) || !is_unapplied(audit, record, record.end.known),
         _ => true,
     };
@@ -68,29 +71,29 @@ pub(in crate::checkers) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Chec
     })
 }
 
-/// What a call can return that ends with the step `last`. Some of the earlier steps may belong to an equal call.
-fn totals(audit: &Audit<'_>, record: &Record<'_>, last: &Outcome) -> Vec<Outcome> {
-    let mut totals = vec![*last];
-    for step in commands_of(audit, record).filter_map(Logged::partial_outcome) {
-        for mut total in totals.clone() {
-            match (&mut total, step) {
-                (Outcome::Removed { messages, more: false, .. }, Outcome::Removed { messages: count, .. }) => {
-                    *messages += count
-                }
-                (Outcome::Redriven { moved, skipped, next: None }, Outcome::Redriven { moved: a, skipped: b, .. }) => {
-                    *moved += a;
-                    *skipped += b;
-                }
-                (Outcome::Changed { changed, skipped }, Outcome::Changed { changed: a, skipped: b }) => {
-                    *changed += a;
-                    *skipped += b;
-                }
-                _ => {}
+/// What a call returns that ends with the step `last`. A step that was sent twice counts once.
+fn total(audit: &Audit<'_>, record: &Record<'_>, last: &Logged<'_>) -> Option<Outcome> {
+    let Ok(Response::Operated(outcome)) = last.result()? else { return None };
+    let earlier = commands_of(audit, record).take_while(|step| step.command.request_id() != last.command.request_id());
+    let steps = earlier.filter_map(|step| Some((step.command.request_id(), step.partial_outcome()?)));
+    let total = BTreeMap::from_iter(steps).into_values().fold(*outcome, |mut total, step| {
+        match (&mut total, step) {
+            (Outcome::Removed { messages, more: false, .. }, Outcome::Removed { messages: count, .. }) => {
+                *messages += count
             }
-            totals.extend((!totals.contains(&total)).then_some(total));
+            (Outcome::Redriven { moved, skipped, next: None }, Outcome::Redriven { moved: a, skipped: b, .. }) => {
+                *moved += a;
+                *skipped += b;
+            }
+            (Outcome::Changed { changed, skipped }, Outcome::Changed { changed: a, skipped: b }) => {
+                *changed += a;
+                *skipped += b;
+            }
+            _ => {}
         }
-    }
-    totals
+        total
+    });
+    Some(total)
 }
 
 /// Whether the client library may have replaced a report of progress by a later one before it was sent.

@@ -3,5 +3,6 @@
 pub(super) mod deliveries;
 pub(super) mod dependencies;
 pub(super) mod end_to_end;
+pub(super) mod leases;
 pub(super) mod receipts;
 pub(super) mod sends;

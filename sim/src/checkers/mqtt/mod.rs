@@ -194,7 +194,8 @@ impl<'a> Pair<'a> {
         let silent_at = last_sent.filter(|_| until <= self.socket.closed.at).map(|at| at + Wire::PING_INTERVAL_MAX);
         let client = self.socket.process.client.clone();
         let until = silent_at.map_or(until, |at| at.clamp(since, until));
-        self.waits.push(Wait { client, what: what.to_owned(), during: since..until, subjects: violation.subjects });
+        let subjects = violation.subjects;
+        self.waits.push(Wait { client, what: what.to_owned(), during: since..until, subjects, budgeted_from: None });
         Ok(())
     }
 

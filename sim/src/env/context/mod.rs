@@ -7,7 +7,7 @@
 mod clock;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::task::Waker;
@@ -129,6 +129,10 @@ pub(crate) struct Context {
     pub(crate) failed_accepts: RefCell<Vec<String>>,
     /// Every connection, by the address of the end that has opened it.
     pub(crate) socket_records: RefCell<BTreeMap<String, SocketRecord>>,
+    /// The call of the workload that is being polled.
+    pub(crate) current_call: Cell<Option<u64>>,
+    /// Each request id with the call for which it was made. The ids of different users may be equal.
+    pub(crate) requests: RefCell<BTreeSet<(u128, u64)>>,
 }
 
 thread_local! {
@@ -193,6 +197,8 @@ impl Context {
             unread_events: RefCell::default(),
             failed_accepts: RefCell::default(),
             socket_records: RefCell::default(),
+            current_call: Cell::default(),
+            requests: RefCell::default(),
         });
         let runner = context.add_host("-");
         assert_eq!(runner, RUNNER);
@@ -475,8 +481,18 @@ impl Context {
         self.panics.borrow_mut().push(Panicked { host, message });
     }
 
-    /// Traces an event of the current host and queues it for the checkers.
+    /// Traces an event of the current host and queues it for the checkers. A request id is only recorded with its call.
     pub(crate) fn observe(&self, event: restante_runtime::Event) {
+        match event {
+            restante_runtime::Event::ClientRequest { request_id } => {
+                return self.requests.borrow_mut().extend(request_id.zip(self.current_call.get()));
+            }
+            restante_runtime::Event::Proposed { remote, request_id } => {
+                let call = self.socket_records.borrow().get(&remote).and_then(|socket| socket.last_call);
+                return self.requests.borrow_mut().extend(call.map(|call| (request_id, call)));
+            }
+            _ => {}
+        }
         if observed::is_traced(&event) {
             self.trace(&Event { kind: event.kind(), subject: "", fields: &[], text: &event.to_string() });
         }

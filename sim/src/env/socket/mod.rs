@@ -345,6 +345,33 @@ impl Sockets {
         self.established(&[from], &[to]).into_iter().for_each(|socket| self.reset_both_ends(socket));
     }
 
+    /// Whether a client's connection is open at one end only.
+    pub(crate) fn has_half_open(&self) -> bool {
+        self.half_open().next().is_some()
+    }
+
+    /// Resets the half-open sockets to which nothing is on its way, as TCP keepalive does in the end.
+    pub(crate) fn probe_half_open(&mut self) {
+        let is_silent = |socket: &SocketId| {
+            let pipe = &self.connections[&socket.connection].pipes[socket.peer().side];
+            pipe.segments.is_empty() || pipe.is_abandoned
+        };
+        Vec::from_iter(self.half_open().filter(is_silent)).into_iter().for_each(|socket| self.reset_both_ends(socket));
+    }
+
+    /// The open ends of the clients' connections that have not learned that their other end is gone.
+    fn half_open(&self) -> impl Iterator<Item = SocketId> {
+        let of_clients = self.connections.iter().filter(|(_, connection)| connection.label.starts_with("client"));
+        of_clients.flat_map(|(id, Connection { ends, .. })| {
+            let is_half_open = |socket: &SocketId| {
+                let end = &ends[socket.side];
+                let is_peer_gone = matches!(ends[socket.peer().side].state, State::Closed | State::Failed(_));
+                end.state == State::Open && !end.has_received_fin && is_peer_gone
+            };
+            [OPENER, ACCEPTOR].map(|side| SocketId { connection: *id, side }).into_iter().filter(is_half_open)
+        })
+    }
+
     /// Picks one connection from a host in `from` to one in `to`, and resets it or drops its packets until `until`.
     pub(crate) fn filter_one(
         &mut self,

@@ -4,8 +4,9 @@
 //! There are two kinds of seed:
 //!
 //! * A **feature seed** is short. It has one or three servers, and dense traffic with a `focus`.
-//! * A **cluster seed** has few clients, and [`RANDOM_FAULTS_MS`] of random `faults` and constructed `situations`. In most,
-//!   one outage follows that is longer than the liveness bound.
+//! * A **cluster seed** has few clients, and [`RANDOM_FAULTS_MS`] of random `faults` and constructed `situations`. In many,
+//!   one outage follows that is longer than the liveness bound. A quarter have the shipped limits and a single fault instead, so
+//!   that latency budgets apply.
 
 mod faults;
 mod focus;
@@ -71,9 +72,10 @@ const STEPS: &[Step] = &[
     ("space", [1.0, 1.0], settings::space_for_full_disks),
     // Faults excuse delays, so only a run without them shows a missed wake-up.
     ("no faults", [0.0, 0.35], |plan, _| plan.faults.clear()),
-    ("outage", [0.6, 0.0], situations::outage),
+    ("outage", [0.4, 0.0], situations::outage),
     ("core", [0.5, 0.0], situations::core),
     ("slow disks", [0.04, 0.0], situations::slow_disks),
+    ("single fault", [0.25, 0.0], situations::single_fault),
     ("neighbour", [0.0, 0.08], focus::neighbour),
 ];
 

@@ -4,11 +4,12 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 use restante_proto::FeatureLevel;
 
-use super::faults::{partial_failure, victim};
-use super::pick;
+use super::faults::{FAULT_GENERATORS, partial_failure, victim};
+use super::{pick, settings};
 use crate::plan::bound::{SLOW_LATENCY_MAX, SLOW_LOSS_MAX, SLOW_SYNC_MAX};
 use crate::plan::{
-    DiskFault, Fault, Files, HostFault, LEADER, MembershipFault, Millis, NetworkFault, Operation, Plan, Rate,
+    DiskFault, Fault, Files, GENERAL_BUDGET, HostFault, LEADER, MembershipFault, Millis, NetworkFault, Operation, Plan,
+    Protocol, Rate,
 };
 use crate::rng::SeededRng;
 
@@ -254,7 +255,7 @@ pub(super) fn follow_ups(plan: &mut Plan, rng: &mut SeededRng) {
     }
 }
 
-/// Extends the fault phase by one fault that outlasts the liveness bound, so that waiting for its end fails the run.
+/// Extends the fault phase by one fault that outlasts the liveness bound, so that a wait for its end is overdue.
 pub(super) fn outage(plan: &mut Plan, rng: &mut SeededRng) {
     let bound = plan.liveness_bound().as_millis() as u64;
     if bound > OUTAGE_BOUND_MAX_MS {
@@ -331,6 +332,27 @@ pub(super) fn slow_disks(plan: &mut Plan, rng: &mut SeededRng) {
     if plan.servers.len() > 1 && rng.random_bool(0.7) {
         plan.schedule(at + fails_after, u64::MAX, silence(rng, LEADER.into()));
     }
+}
+
+/// Replaces the faults with one that outlasts its latency budget, and the limits with the shipped ones.
+pub(super) fn single_fault(plan: &mut Plan, rng: &mut SeededRng) {
+    *plan = plan.with_shipped_limits();
+    plan.faults.clear();
+    plan.core.clear();
+    plan.spares.clear();
+    plan.protocols.insert(Protocol::Library);
+    let at = rng.random_range(1500..=2500);
+    let lasts = GENERAL_BUDGET.as_millis() as u64 + rng.random_range(500..=1500);
+    plan.duration.0 = at + lasts + 1000;
+    let fault = match dispensable(plan, rng).filter(|_| rng.random()) {
+        Some(server) => {
+            let server = if rng.random_bool(0.6) { LEADER.into() } else { server };
+            Some(lasting_failure(plan, rng, server))
+        }
+        None => pick(rng, FAULT_GENERATORS).1(rng, plan).map(|(fault, _)| fault),
+    };
+    fault.into_iter().for_each(|fault| plan.schedule(at, lasts, fault));
+    settings::space_for_full_disks(plan, rng);
 }
 
 /// Picks a core that must serve and converge after the fault phase, while the other servers stay faulty.

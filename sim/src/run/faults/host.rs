@@ -68,7 +68,7 @@ impl Runner<'_> {
         }
     }
 
-    pub(super) fn force_overdue_power_cuts(&mut self, now: Duration) {
+    pub(in crate::run) fn force_overdue_power_cuts(&mut self, now: Duration) {
         let overdue: Vec<usize> =
             self.faults.power_cuts.0.iter().filter(|(_, until)| *until <= now).map(|(at, ..)| *at).collect();
         overdue.into_iter().for_each(|at| self.force_power_cut(at));

@@ -7,6 +7,7 @@ mod membership;
 mod network;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 pub(super) use self::host::PendingPowerCuts;
@@ -27,6 +28,8 @@ pub(super) struct Faults {
     is_active: Vec<bool>,
     /// The length of the safety phase.
     duration: Millis,
+    /// When the plan freezes its faults, and the time until which those last that are active then.
+    frozen: Option<Range<Duration>>,
     /// The faults that have taken effect, by interval index.
     started: BTreeMap<usize, StartedFault>,
     power_cuts: PendingPowerCuts,
@@ -58,6 +61,7 @@ impl Faults {
             is_active: vec![false; intervals.len()],
             intervals,
             duration: plan.duration,
+            frozen: plan.freezes_at().map(|at| at..at + 2 * plan.frozen_time()),
             started: BTreeMap::new(),
             power_cuts: PendingPowerCuts::default(),
             healed: Vec::new(),
@@ -79,7 +83,10 @@ impl Faults {
     /// The active faults, each with its end time.
     fn active_until(&self) -> impl Iterator<Item = (&Fault, Duration)> {
         let on = self.intervals.iter().zip(&self.is_active).filter(|(_, on)| **on);
-        on.map(|(interval, _)| (&interval.fault, interval.end().min(self.duration).into()))
+        on.map(|(interval, _)| {
+            let end = Duration::from(interval.end().min(self.duration));
+            (&interval.fault, self.frozen.as_ref().filter(|it| it.start < end).map_or(end, |it| it.end))
+        })
     }
 
     /// The faults that have taken effect, oldest first.

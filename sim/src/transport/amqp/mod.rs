@@ -13,6 +13,7 @@ use rand::RngExt as _;
 use restante_runtime::{self as runtime, Connection, Instant, Network as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use super::retry::give_up_time;
 use crate::env::network::SimNetwork;
 use crate::history::amqp::{ChannelId, Event, Request, Response};
 use crate::history::{CallId, Connect, Hangup, Observation};
@@ -47,12 +48,8 @@ impl Socket {
     pub async fn open(mut ctx: ClientContext, id: CallId, connect: Connect, server: &str) -> Option<Self> {
         let network = SimNetwork(Some(id.0));
         let address = address(server);
-        // The client needs up to five times `heartbeat` to notice a dead server. With a slow disk, `stall_time` would make that
-        // longer than the liveness bound. A shorter interval is safe there, because heartbeats do not wait for the disk.
-        let heartbeat = match ctx.plan.mix.slow_disk_ms {
-            0 => ctx.plan.stall_time(),
-            _ => ctx.plan.liveness_bound() / 8,
-        };
+        // The client needs up to five times this to notice a dead server. Heartbeats do not wait for a slow disk.
+        let heartbeat = ctx.plan.stall_time().min(give_up_time(&ctx.plan) / 5);
         let socket = Self {
             connection: runtime::timeout(ctx.plan.connect_time(), network.connect(&address)).await.ok()?.ok()?,
             frame_max: if ctx.rng.random() { 8192 } else { 131_072 },

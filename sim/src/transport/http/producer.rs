@@ -18,7 +18,7 @@ use super::request::{Request, Retry, merge, route};
 use super::sending::{self, Sent};
 use super::{closed, messages};
 use crate::history::{CallId, Closing, Failure, Label, Message, Observation, Outcome, Reply};
-use crate::transport::retry::RETRY_DELAY;
+use crate::transport::retry::{RETRY_DELAY, give_up_time};
 
 /// The most messages in a batch. A low limit of sends in flight makes it take several requests.
 pub(super) const BATCH_MAX: usize = 6;
@@ -157,7 +157,7 @@ impl Task {
         outcomes: &mut Vec<Sent>,
     ) -> Result<(), Failure> {
         let parts = Vec::from_iter(messages.iter().map(|message| messages::json(&self.api, to, message)));
-        let deadline = runtime::now() + self.api.ctx.plan.liveness_bound() * 5 / 4;
+        let deadline = runtime::now() + give_up_time(&self.api.ctx.plan);
         let mut follows_unknown = false;
         while outcomes.len() < messages.len() {
             let first = next.take().ok_or_else(closed)?;

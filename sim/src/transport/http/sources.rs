@@ -16,8 +16,8 @@ use super::request::{Request, Retry, merge, place, route};
 use super::socket::Event;
 use super::websocket::WebSocket;
 use super::{answers, closed, legacy};
-use crate::history::{CallId, Delivery, DeliveryId, Failure, Known, Received, Source};
-use crate::plan::{Feature, Protocol};
+use crate::history::{CallId, Delivery, DeliveryId, Failure, Known, RESERVED_CURSOR, Received, Source};
+use crate::plan::Protocol;
 
 /// Where a consumer's next messages come from. A poll holds its next request.
 pub(super) enum Reader {
@@ -137,9 +137,8 @@ async fn open_cursor(api: &Api, topic: Name, name: Name, start: &Start) -> Opene
     let epoch = parse(&opened["epoch"])?;
     let committed = bookmark(&opened["bookmark"])?.after;
     require(opened["committed"] == committed.0, "`committed` agrees with the bookmark", &opened)?;
-    // Without a bookmark, a read starts at the committed position. With stale handles, other clients commit under this epoch.
-    let is_shared = api.ctx.plan.has(Feature::StaleHandles);
-    let from = api.maybe(&opened["bookmark"]).or(is_shared.then_some(&opened["bookmark"]));
+    // Without a bookmark, a read starts at the committed position. Other clients may advance that, unless the cursor is reserved.
+    let from = (name.as_str() != RESERVED_CURSOR).then_some(&opened["bookmark"]);
     let read = route!("GET /v1/topics/{topic}/cursors/{cursor}/messages", topic, name)
         .query(json!({ "epoch": epoch, "bookmark": from }));
     Ok((Target::Cursor(OpenCursor { topic, name, epoch }), Reader::TopicPoll(read, Some(epoch)), Vec::new()))

@@ -111,11 +111,10 @@ impl Driver {
                 let Some(address) = next.map(|index| addresses.remove(index)) else { break };
                 let opening = Socket::open(self.ctx.fork(), self.id, &address, (connect, is_bridge));
                 let Ok(Ok(mut socket)) = runtime::timeout(round_trip, opening).await else { continue };
-                let patient_until = runtime::now() + self.ctx.plan.liveness_bound();
                 let mut answer = runtime::timeout(round_trip, socket.read()).await;
                 while answer.is_err()
                     && is_slow
-                    && runtime::now() < patient_until
+                    && !attempts.time_left().is_zero()
                     && first_alive(&self.ctx, std::slice::from_ref(&address)).await.is_some()
                 {
                     // The server may be alive after a power cut that lost this socket. Only a write draws the reset.

@@ -189,7 +189,10 @@ impl Native {
             let actor = actor_of(&applied.state, &self.login)?;
             Some((applied.state.namespaces[&actor.namespace].name.clone(), actor.subject.map(|it| it.name.clone())))
         });
-        owner.map_or_else(|| self.rng.lock().random::<u64>().into(), |owner| self.ctx.journal.next_request_id(owner))
+        let random = || self.rng.lock().random::<u64>().into();
+        let request_id = owner.map_or_else(random, |owner| self.ctx.journal.next_request_id(owner));
+        runtime::observe(|| runtime::Event::ClientRequest { request_id: Some(request_id) });
+        request_id
     }
 
     async fn execute(self: Arc<Self>, id: CallId, action: Action, turn: Option<Turn<Producer>>) -> Outcome {

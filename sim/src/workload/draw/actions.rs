@@ -154,7 +154,7 @@ impl Draw<'_> {
         is_worker: self.uses(Workers, 0.6),
                    },
                    5 * self.on(Retention) => Topic {
-                       cursor: self.maybe(0.7, Self::cursor_name),
+                       cursor: self.maybe(0.7, Self::reader_name),
                        start: self.start(&topic),
                        topic,
                    },

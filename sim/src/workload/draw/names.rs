@@ -9,6 +9,7 @@ use restante_proto::queue::default_dead_letter_queue;
 use restante_proto::{Epoch, Id, Name, Offset};
 
 use super::Draw;
+use crate::history::RESERVED_CURSOR;
 use crate::plan::Feature::{Families, Multicast, Queues, Retention, Retries, StaleHandles, Topics, Users};
 use crate::workload::name;
 
@@ -184,11 +185,16 @@ impl<'a> Draw<'a> {
         name(self.pick(&["audit", "audit", "a/b c"]))
     }
 
+    /// The name of a reader's cursor.
+    pub(super) fn reader_name(&mut self) -> Name {
+        if self.chance(0.15) { name(RESERVED_CURSOR) } else { self.cursor_name() }
+    }
+
     /// Mostly a cursor that exists, with its epoch.
     pub(super) fn cursor(&mut self) -> OpenCursor {
         let topic = self.name_where(Role::Topic, |log| !log.topic.cursors.is_empty());
         let found = self.find(Role::Topic, &topic).and_then(|log| self.any(log.topic.cursors.iter()));
-        match found.filter(|_| self.chance(0.9)) {
+        match found.filter(|(name, _)| name.as_str() != RESERVED_CURSOR && self.chance(0.9)) {
             Some((name, cursor)) => OpenCursor { topic, name: name.clone(), epoch: cursor.epoch },
             None => OpenCursor { topic, name: self.cursor_name(), epoch: Epoch(1) },
         }

@@ -26,6 +26,7 @@ impl RequestSession {
         let command = operation.clone().command(request_id);
         self.authorize(Request::Command(&command, &[])).await?;
         operation.validate().map_err(RequestError::Rejected)?;
+        self.caller.report_proposal(&command);
         let change = change_membership(&self.node.replica, &self.node.registry, request_id, &change);
         self.administer(describe_administration(&command), change).await
     }

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use restante_proto::request::command::Command;
 use restante_proto::security::access::NamespaceQuotas;
 use restante_proto::security::auth::{AuthFailure, Credentials, DEFAULT_NAMESPACE, Login};
 use restante_proto::security::permission::Grants;
@@ -395,6 +396,13 @@ impl Caller {
         decision::report(&self.0.who.remote, node, || {
             (self.login().cloned(), self.0.author.namespace(), self.0.session.get().cloned(), ruling())
         });
+    }
+
+    /// Reports that `command` is proposed for the caller.
+    pub(crate) fn report_proposal(&self, command: &Command<'_>) {
+        if let Some(request_id) = command.request_id() {
+            runtime::observe(|| runtime::Event::Proposed { remote: self.0.who.remote.clone(), request_id });
+        }
     }
 
     /// Turns an error of [`Self::check`] into that of the request, and records a denial.

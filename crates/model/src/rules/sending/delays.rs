@@ -89,6 +89,11 @@ impl Model {
         })
     }
 
+    /// Whether delayed messages were deleted with their account, and have yet to be removed.
+    pub fn has_cancelled_delays(&self) -> bool {
+        self.scheduled.values().any(|delayed| self.is_cancelled(delayed))
+    }
+
     /// Whether the sender could send the message now. That its credential has expired does not count.
     pub(in crate::rules) fn is_permitted(&self, delayed: &Delayed) -> bool {
         // A will has the permissions of its session.

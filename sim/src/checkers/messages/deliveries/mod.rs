@@ -235,6 +235,7 @@ pub(crate) fn waits(audit: &Audit<'_>) -> Vec<Wait> {
         what: what.to_owned(),
         during: audit.store_outage_end(record, during.start, during.end).unwrap_or(during.start)..during.end,
         subjects: vec![Subject::Call(record.id.0)],
+        budgeted_from: (record.protocol() == Protocol::Library).then_some(during.start),
     };
     all_owed(audit).into_iter().map(wait).collect()
 }
