@@ -166,17 +166,21 @@ impl RequestSession {
     }
 
     /// Whether [`Self::query`] may take long to answer, because it polls, reads much, or waits for the unfinished work of the
-    /// caller's namespace.
-    pub fn may_take_long(&self, query: &Query, wait: Duration) -> bool {
+    /// caller's namespace. This waits for the read barrier, which the query then shares.
+    ///
+    /// # Errors
+    /// [`RequestError::Unavailable`] if the server cannot pass the read barrier.
+    pub async fn may_take_long(&self, query: &Query, wait: Duration) -> Result<bool, RequestError> {
         match query {
-            Query::Presence { .. } | Query::Read { .. } | Query::Jobs(_) => true,
-            Query::Job { .. } if !wait.is_zero() => true,
+            Query::Presence { .. } | Query::Read { .. } | Query::Jobs(_) => Ok(true),
+            Query::Job { .. } if !wait.is_zero() => Ok(true),
             _ => {
+                self.catch_up().await?;
                 let state = self.state();
-                state.has_unfinished_work_in(self.namespace()).unwrap_or_else(|error| {
+                Ok(state.has_unfinished_work_in(self.namespace()).unwrap_or_else(|error| {
                     ReadFailure::record_query(&self.node.replica.store, &state, &error);
                     true
-                })
+                }))
             }
         }
     }
