@@ -149,9 +149,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thousand_seeds_plan_every_pair_several_times() {
+    fn three_thousand_seeds_plan_every_pair_several_times() {
         let mut pairs: BTreeMap<(String, String), u32> = BTreeMap::new();
-        for plan in (0..1000).map(Plan::from_seed) {
+        for plan in (0..3000).map(Plan::from_seed) {
             assert!(plan.warnings().is_empty(), "{:?}", plan.warnings());
             assert!(plan.disk_losses() <= plan.max_disk_losses(), "{plan}");
             assert_eq!(plan.to_string().parse().as_ref(), Ok(&plan));
@@ -168,7 +168,7 @@ mod tests {
         let kinds: BTreeSet<_> = faults::FAULT_GENERATORS.iter().map(|(kind, _)| kind).collect();
         // Only a situation draws `old-release`.
         assert_eq!(pairs.len(), (kinds.len() + 1 + Feature::VARIANTS.len() + Protocol::VARIANTS.len()).pow(2));
-        pairs.retain(|_, plans| !(4..800).contains(plans));
+        pairs.retain(|_, plans| !(4..2400).contains(plans));
         assert!(pairs.is_empty(), "these are too rare or too common: {pairs:?}");
     }
 }
