@@ -77,6 +77,7 @@ impl ModelChecker {
                     follows_outage: None,
                     steps: Vec::new(),
                     state,
+                    timer_due_at: None,
                 });
             }
             Event::EntryEffects(entry) if entry.index > last => {
@@ -119,7 +120,10 @@ impl ModelChecker {
         }
         let at = self.partly_applied_at.take().unwrap_or(now);
         let follows_outage = frame::take::<EntryHeader>(&entry.entry).ok().map(|(header, _)| header.follows_outage);
-        self.journal.record_applied(Applied { index: entry.index, at, follows_outage, steps, state: model.clone() });
+        let left = entry.next_timer_ms.map(|due| Duration::from_millis(due.saturating_sub(entry.time_ms)));
+        let timer_due_at = left.and_then(|left| at.checked_add(left));
+        let state = model.clone();
+        self.journal.record_applied(Applied { index: entry.index, at, follows_outage, steps, state, timer_due_at });
         verdict
     }
 

@@ -19,6 +19,9 @@ pub struct Applied {
     pub steps: Vec<Step>,
     /// The state after it.
     pub state: Model,
+    /// The simulated time at which the servers' next timer is due. That may be earlier than the model's, because a server also
+    /// checks what turns out to need nothing, such as whether the producer of an MQTT session is idle.
+    pub timer_due_at: Option<Duration>,
 }
 
 impl Applied {

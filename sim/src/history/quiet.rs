@@ -32,17 +32,13 @@ impl Journal {
         let state = self.0.lock();
         let mut recent = state.history.entries.iter().rev().take_while(|entry| now < entry.at + margin);
         let last = state.history.ledger.last();
-        let timer_due_at = last.and_then(|entry| {
-            let left_ms = entry.state.next_timer()?.0.saturating_sub(entry.state.now.elapsed.0);
-            entry.at.checked_add(Duration::from_millis(left_ms))
-        });
         if !state.open_calls.is_empty() {
             Some(Activity::OpenCall)
         } else if recent.any(|it| matches!(it.observation, Observation::Returned(..) | Observation::Received(..))) {
             Some(Activity::Traffic)
         } else if last.is_some_and(|it| it.state.has_unfinished_work() || it.state.has_cancelled_delays()) {
             Some(Activity::UnfinishedWork)
-        } else if timer_due_at.is_some_and(|at| at <= now + margin) {
+        } else if last.and_then(|it| it.timer_due_at).is_some_and(|at| at <= now + margin) {
             Some(Activity::DueTimer)
         } else {
             is_half_open.then_some(Activity::HalfOpenSocket)

@@ -53,6 +53,11 @@ impl Plan {
         FROZEN_BOUNDS * self.liveness_bound()
     }
 
+    /// A time that no run reaches after it was frozen.
+    pub fn outlasting_time(&self) -> Duration {
+        2 * self.frozen_time()
+    }
+
     /// The time at which the plan freezes its faults and its workload, if it does.
     pub fn freezes_at(&self) -> Option<Duration> {
         (self.mix.freeze_ms > 0).then(|| Duration::from_millis(self.mix.freeze_ms))

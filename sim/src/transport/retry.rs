@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use restante_runtime::{self as runtime, Instant};
 
+use crate::env::context;
 use crate::history::Failure;
 use crate::plan::Plan;
 
@@ -15,6 +16,14 @@ pub(crate) fn give_up_time(plan: &Plan) -> Duration {
     plan.liveness_bound() * 3 / 2
 }
 
+/// The time after which a call that starts now and asks to `wait` is given up. In a frozen run that never happens, because giving
+/// up would end a wait that the cluster has not ended.
+pub(super) fn call_timeout(plan: &Plan, wait: Duration) -> Duration {
+    let timeout = give_up_time(plan) + wait;
+    let is_frozen_by_then = plan.freezes_at().is_some_and(|at| at <= context::expect(|run| run.elapsed()) + timeout);
+    if is_frozen_by_then { timeout + plan.outlasting_time() } else { timeout }
+}
+
 /// The attempts of one call.
 pub(super) struct Attempts {
     deadline: Instant,
@@ -24,9 +33,9 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    /// The attempts last for [`give_up_time`], plus the time that the call asks to `wait`.
+    /// The attempts last for [`call_timeout`].
     pub fn new(plan: &Plan, wait: Duration) -> Self {
-        let deadline = runtime::now() + give_up_time(plan) + wait;
+        let deadline = runtime::now() + call_timeout(plan, wait);
         Self { deadline, pause: RETRY_DELAY / 16, is_uncertain: false }
     }
 

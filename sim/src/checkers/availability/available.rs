@@ -136,7 +136,10 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
         let connection = Some(record.connection).filter(|id| *id != record.id);
         let key = (record.process, record.protocol(), connection);
         let mut start = record.start.at + record.action.wait();
-        if let Some(earlier) = unanswered.remove(&key).filter(|earlier| start <= earlier.end + RETRY_GAP) {
+        // A frozen run repeats a long poll that was given up, although its wait had already passed.
+        let is_frozen = audit.plan.freezes_at().is_some_and(|at| at <= record.start.at);
+        let owed_from = if is_frozen { record.start.at } else { start };
+        if let Some(earlier) = unanswered.remove(&key).filter(|earlier| owed_from <= earlier.end + RETRY_GAP) {
             // A call that overlaps the other is no retry of it. They are one wait only while nothing is answered.
             let answer = last_answers.get(&key).filter(|_| record.start.at < earlier.end);
             start = start.min(answer.map_or(earlier.start, |at| earlier.start.max(*at)));

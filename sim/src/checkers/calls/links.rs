@@ -168,8 +168,8 @@ fn continues_deletion(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_
     (user, resource, key) == (other, kind, only) && earlier_steps(audit, record, logged).any(began_then)
 }
 
-/// Whether the client library starts a deletion anew after a step of it. It could then chase new objects for ever.
-/// The other clients start anew when they repeat the whole call.
+/// Whether the client library restarts a deletion after a step of it. It could then chase new objects for ever.
+/// The other clients restart it when they repeat the whole call.
 fn restarts_deletion(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_>) -> bool {
     let is_other_step = |step: &Logged<'_>| {
         step.partial_outcome().is_some() && step.command.request_id() != logged.command.request_id()

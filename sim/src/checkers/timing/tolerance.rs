@@ -23,7 +23,7 @@ impl Tolerance {
         // A clock error is paid when it starts and when it ends, and again in each new term.
         let repeats = 2 + others.len() as u64;
         let total = |limit: &dyn Fn(&Interval) -> u64| {
-            let errors = clocks.iter().map(|interval| error_ms(interval).min(limit(interval)));
+            let errors = clocks.iter().map(|interval| error_ms(plan, interval).min(limit(interval)));
             errors.fold(0, u64::saturating_add)
         };
         let whole = total(&|_| u64::MAX).saturating_mul(repeats).saturating_add(rounding);
@@ -55,16 +55,24 @@ impl Tolerance {
 /// How far the clock of any host, or that of the cluster, may be from true time in either direction.
 pub(in crate::checkers) fn clock_error_ms(plan: &Plan) -> u64 {
     let Tolerance { early_ms, late_ms } = Tolerance::of(plan);
-    plan.faults.iter().map(error_ms).fold(early_ms.max(late_ms), u64::saturating_add)
+    plan.faults.iter().map(|interval| error_ms(plan, interval)).fold(early_ms.max(late_ms), u64::saturating_add)
 }
 
 /// The error that a clock fault builds up.
-fn error_ms(interval: &Interval) -> u64 {
+fn error_ms(plan: &Plan, interval: &Interval) -> u64 {
     match &interval.fault {
         Fault::Clock(ClockFault::Jump { by, .. }) => by.0,
-        Fault::Clock(ClockFault::Drift { by, .. }) => (by.probability() * interval.duration.0 as f64).ceil() as u64,
+        Fault::Clock(ClockFault::Drift { by, .. }) => {
+            (by.probability() * longest_ms(plan, interval) as f64).ceil() as u64
+        }
         _ => 0,
     }
+}
+
+/// The longest that a fault may last. A freeze keeps it from ending.
+fn longest_ms(plan: &Plan, interval: &Interval) -> u64 {
+    let frozen = plan.freezes_at().map_or(0, |_| plan.outlasting_time().as_millis() as u64);
+    interval.duration.0.saturating_add(frozen)
 }
 
 /// An upper bound on the time from an append to its reply.
@@ -81,7 +89,7 @@ fn longest_round_trip_ms(plan: &Plan, faults: &[&Interval]) -> u64 {
         )
     };
     // A delayed packet or a slow sync can outlast its fault, by up to the timeout of an append.
-    let delays = faults.iter().filter(can_delay).map(|interval| interval.duration.0.saturating_add(2000));
+    let delays = faults.iter().filter(can_delay).map(|interval| longest_ms(plan, interval).saturating_add(2000));
     delays.fold(250 + 4 * (plan.latency.end().0 + plan.sync_time.end().0), u64::saturating_add)
 }
 

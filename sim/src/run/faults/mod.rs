@@ -61,7 +61,7 @@ impl Faults {
             is_active: vec![false; intervals.len()],
             intervals,
             duration: plan.duration,
-            frozen: plan.freezes_at().map(|at| at..at + 2 * plan.frozen_time()),
+            frozen: plan.freezes_at().map(|at| at..at + plan.outlasting_time()),
             started: BTreeMap::new(),
             power_cuts: PendingPowerCuts::default(),
             healed: Vec::new(),
@@ -83,10 +83,13 @@ impl Faults {
     /// The active faults, each with its end time.
     fn active_until(&self) -> impl Iterator<Item = (&Fault, Duration)> {
         let on = self.intervals.iter().zip(&self.is_active).filter(|(_, on)| **on);
-        on.map(|(interval, _)| {
-            let end = Duration::from(interval.end().min(self.duration));
-            (&interval.fault, self.frozen.as_ref().filter(|it| it.start < end).map_or(end, |it| it.end))
-        })
+        on.map(|(interval, _)| (&interval.fault, self.end_of(interval)))
+    }
+
+    /// The time at which a fault ends, which a freeze postpones.
+    fn end_of(&self, interval: &Interval) -> Duration {
+        let end = Duration::from(interval.end().min(self.duration));
+        self.frozen.as_ref().filter(|it| it.start < end).map_or(end, |it| it.end)
     }
 
     /// The faults that have taken effect, oldest first.

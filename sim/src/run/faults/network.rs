@@ -63,7 +63,7 @@ impl Runner<'_> {
             NetworkFault::Filter { action, selector: Selector::One, from, to } if edge == Edge::Begin => {
                 let from = self.indexes_of(from);
                 let to = self.indexes_of(to);
-                let until = planned.end().min(self.plan.duration).into();
+                let until = self.faults.end_of(planned);
                 let mut rng = seeded_rng(self.plan.seed, &planned.to_string());
                 self.context.sockets(|sockets| sockets.filter_one(*action, (&from, &to), until, &mut rng));
             }

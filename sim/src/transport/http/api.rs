@@ -101,8 +101,8 @@ impl Api {
         (value != default || self.chance(0.25)).then_some(value)
     }
 
-    /// How long a consumer waits before it asks again. Without faults that exceeds the liveness bound, so that asking
-    /// again cannot hide a lost wakeup. With faults it must leave time to find another server.
+    /// How long a consumer waits before it asks again. Without faults that is long, so that a lost wakeup shows as a wait that
+    /// nothing explains. With faults it must leave time to find another server.
     pub fn poll_wait(&self) -> Duration {
         let bound = self.ctx.plan.liveness_bound();
         let is_calm = self.ctx.plan.faults.is_empty() || self.ctx.stages.have_reached(Stage::Service);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use restante_proto::Name;
@@ -18,7 +19,7 @@ use super::request::{Request, Retry, merge, route};
 use super::sending::{self, Sent};
 use super::{closed, messages};
 use crate::history::{CallId, Closing, Failure, Label, Message, Observation, Outcome, Reply};
-use crate::transport::retry::{RETRY_DELAY, give_up_time};
+use crate::transport::retry::{RETRY_DELAY, call_timeout};
 
 /// The most messages in a batch. A low limit of sends in flight makes it take several requests.
 pub(super) const BATCH_MAX: usize = 6;
@@ -157,7 +158,7 @@ impl Task {
         outcomes: &mut Vec<Sent>,
     ) -> Result<(), Failure> {
         let parts = Vec::from_iter(messages.iter().map(|message| messages::json(&self.api, to, message)));
-        let deadline = runtime::now() + give_up_time(&self.api.ctx.plan);
+        let deadline = runtime::now() + call_timeout(&self.api.ctx.plan, Duration::ZERO);
         let mut follows_unknown = false;
         while outcomes.len() < messages.len() {
             let first = next.take().ok_or_else(closed)?;

@@ -24,7 +24,7 @@ use restante_runtime::{self as runtime, BoxFuture};
 use self::consumer::LibraryConsumer;
 pub(crate) use self::start::client_settings;
 use self::translate::failure;
-use super::retry::give_up_time;
+use super::retry::call_timeout;
 use super::turns::{self, Turn, Turns};
 use super::{Connected, Transport, closed};
 use crate::history::{
@@ -73,7 +73,7 @@ pub(super) fn restrict(mut action: Action) -> Option<Action> {
 }
 
 pub(super) async fn connect(mut ctx: ClientContext, id: CallId, login: Connect) -> Connected {
-    let starting = runtime::timeout(give_up_time(&ctx.plan), start::start(&mut ctx, login));
+    let starting = runtime::timeout(call_timeout(&ctx.plan, Duration::ZERO), start::start(&mut ctx, login));
     let client = starting.await.map_err(|_| Failure::Unavailable("no server accepts the client".to_owned()))??;
     let producers = Default::default();
     let consumers = Default::default();

@@ -80,7 +80,7 @@ fn draw_settings(ctx: &mut ClientContext, login: Connect) -> ClientSettings {
 /// Draws valid but extreme settings, so that waiting for capacity, publish acks and responses happens constantly.
 fn make_odd(settings: &mut ClientSettings, plan: &Plan, rng: &mut SeededRng) {
     let mut millis = |range| Duration::from_millis(rng.random_range(range));
-    // A timeout above the liveness bound exposes lost wakeups that a retry would hide.
+    // A long timeout exposes lost wakeups that a retry would hide, as a wait that no fault explains.
     settings.timeout = plan.round_trip() + millis(1_000..20_000);
     settings.heartbeat_timeout = millis(300..1_000).max(Duration::from(*plan.latency.end()) * 8);
     settings.confirm_after = millis(0..1_000);
