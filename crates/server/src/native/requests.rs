@@ -93,10 +93,9 @@ impl<'a> RequestHandler<'a> {
             Request::Query { request_id, query, wait_ms } => {
                 let session = self.pipeline.session();
                 let wait = Duration::from_millis(wait_ms.into());
-                match session.may_take_long(&query, wait).await {
-                    Ok(true) => self.start_read(request_id, session, query, wait),
-                    Ok(false) => send_answer(&self.replier, request_id, session.query(&query, Duration::ZERO).await),
-                    Err(error) => self.replier.send(rejection(request_id, error)),
+                match session.try_query(&query, wait).await.transpose() {
+                    Some(result) => send_answer(&self.replier, request_id, result),
+                    None => self.start_read(request_id, session, query, wait),
                 }
             }
             Request::Backup { request_id } => {
