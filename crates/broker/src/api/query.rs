@@ -165,23 +165,21 @@ impl RequestSession {
         })
     }
 
-    /// Like [`Self::query`], but returns `None` instead of taking long: for a query that polls or reads much, and while the
-    /// caller's namespace has unfinished work. A connection passes such a query to a task of its own.
-    pub async fn try_query(&self, query: &Query, wait: Duration) -> Result<Option<QueryResult>, RequestError> {
-        match query {
-            Query::Presence { .. } | Query::Read { .. } | Query::Jobs(_) => return Ok(None),
-            Query::Job { .. } if !wait.is_zero() => return Ok(None),
-            _ => {}
+    async fn run_query(&self, query: &Query, wait: Duration) -> Result<QueryResult, RequestError> {
+        // The cursor orders a presence poll, so it needs no read barrier.
+        if let Query::Presence { since } = *query {
+            self.authorize(Request::Query(query)).await?;
+            let changes = self.presence(since, wait).await;
+            // A server that cannot serve repeats the cursor that it was given, and so has none for a new watcher.
+            if since.is_none() && changes.events.is_some() {
+                self.grants()?;
+                runtime::probe(Probe::PresenceCursorUnavailable);
+                return Err(RequestError::Unavailable(ErrorCode::NoLeader));
+            }
+            let answer = Answer::Presence(changes);
+            return Ok(QueryResult { answer, runs: Vec::new(), permit: None });
         }
-        let query = self.admit_query(query).await?;
-        if self.has_unfinished_work().await? {
-            return Ok(None);
-        }
-        Box::pin(self.with_new_deadline().answer(&query)).await.map(Some)
-    }
-
-    /// Authorizes a query and passes the read barrier. Returns the query that is to be answered.
-    async fn admit_query(&self, query: &Query) -> Result<Query, RequestError> {
+        let deadline = runtime::now() + wait.min(limits::READ_WAIT_MAX);
         let mut query = query.clone();
         // Like any other listing, that of tokens has what the caller may see.
         if let Query::Access(AccessQuery::Tokens { user: user @ None, .. }) = &mut query {
@@ -200,25 +198,6 @@ impl RequestSession {
         {
             self.node.replica.check_feature_level(FeatureLevel::V0_3).map_err(RequestError::Rejected)?;
         }
-        Ok(query)
-    }
-
-    async fn run_query(&self, query: &Query, wait: Duration) -> Result<QueryResult, RequestError> {
-        // The cursor orders a presence poll, so it needs no read barrier.
-        if let Query::Presence { since } = *query {
-            self.authorize(Request::Query(query)).await?;
-            let changes = self.presence(since, wait).await;
-            // A server that cannot serve repeats the cursor that it was given, and so has none for a new watcher.
-            if since.is_none() && changes.events.is_some() {
-                self.grants()?;
-                runtime::probe(Probe::PresenceCursorUnavailable);
-                return Err(RequestError::Unavailable(ErrorCode::NoLeader));
-            }
-            let answer = Answer::Presence(changes);
-            return Ok(QueryResult { answer, runs: Vec::new(), permit: None });
-        }
-        let deadline = runtime::now() + wait.min(limits::READ_WAIT_MAX);
-        let mut query = self.admit_query(query).await?;
         self.wait_for_unfinished_work().await?;
         if let Query::Job { id, .. } = query {
             self.wait_for_end(&query, id, deadline).await?;
@@ -248,16 +227,13 @@ impl RequestSession {
     /// of other namespaces do not delay it.
     async fn wait_for_unfinished_work(&self) -> Result<(), RequestError> {
         let deadline = runtime::now() + UNFINISHED_WORK_TIMEOUT;
-        while self.has_unfinished_work().await? && !self.must_answer(deadline) {
+        while self.read_state(|state| state.has_unfinished_work_in(self.namespace())).await? == Some(true)
+            && self.node.replica.can_append(0)
+            && !self.must_answer(deadline)
+        {
             runtime::sleep(UNFINISHED_WORK_POLL_INTERVAL).await;
         }
         Ok(())
-    }
-
-    /// Whether the caller's namespace has unfinished work that can continue.
-    async fn has_unfinished_work(&self) -> Result<bool, RequestError> {
-        let has_work = self.read_state(|state| state.has_unfinished_work_in(self.namespace())).await?;
-        Ok(has_work == Some(true) && self.node.replica.can_append(0))
     }
 
     /// Waits until the read `query` has something to report or must be answered. No memory is reserved meanwhile. The

@@ -77,8 +77,7 @@ pub enum Limit {
     Cursors,
     /// Messages or bytes of a subscriber that rejects publishes when it is full. A hit rejects a publish.
     Subscriber,
-    /// Native queries in progress that may take long, mostly reads of retained topics, per connection or in total. A hit
-    /// rejects a query.
+    /// Native reads of retained topics in progress, per connection or in total. A hit rejects a read.
     TopicReads,
     /// A namespace's storage quota. A hit rejects a send, a registration, or a new queue or retained topic.
     NamespaceStorage,

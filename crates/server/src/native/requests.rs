@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use restante_broker::metrics::limits::Limit;
-use restante_broker::{Caller, Pipeline, QueryResult, Replier, RequestError, RequestSession};
+use restante_broker::{Caller, Pipeline, QueryResult, Replier, RequestError};
 use restante_proto::RequestId;
 use restante_proto::request::operation::Outcome;
 use restante_proto::request::query::Query;
 use restante_proto::wire::client::{Reply, Request};
 use restante_runtime as runtime;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::native::backup::{BackupRequest, BackupWorker};
 use crate::native::rejection::rejection;
@@ -18,8 +18,10 @@ use crate::task::AbortOnDrop;
 
 /// Maximum concurrent presence polls and views of the cluster per session.
 const POLLS_PER_SESSION: usize = 16;
-/// Maximum concurrent queries that may take long, such as reads of retained topics, per session.
+/// Maximum concurrent reads of retained topics per session.
 const READS_PER_SESSION: usize = 1024;
+/// Maximum concurrent queries per session, apart from polls and reads. A further one waits, with the requests behind it.
+const QUERIES_PER_SESSION: usize = 64;
 /// Maximum number of tokens that a session creates at once. They share log entries, which makes provisioning fast.
 const TOKENS_PER_SESSION: usize = 256;
 
@@ -30,9 +32,11 @@ pub(crate) struct RequestHandler<'a> {
     replier: Replier,
     /// One permit per presence poll or view of the cluster.
     poll_slots: Arc<Semaphore>,
+    /// One permit per query that is neither a poll nor a read.
+    query_slots: Arc<Semaphore>,
     /// One permit per token that is being created.
     token_slots: Arc<Semaphore>,
-    /// The queries that may take long, which end with the connection.
+    /// The reads of retained topics, which end with the connection.
     reads: Vec<AbortOnDrop<()>>,
     /// Started by the first backup request.
     backups: Option<BackupWorker>,
@@ -45,14 +49,15 @@ impl<'a> RequestHandler<'a> {
             pipeline,
             replier: pipeline.replier(),
             poll_slots: Arc::new(Semaphore::new(POLLS_PER_SESSION)),
+            query_slots: Arc::new(Semaphore::new(QUERIES_PER_SESSION)),
             token_slots: Arc::new(Semaphore::new(TOKENS_PER_SESSION)),
             reads: Vec::new(),
             backups: None,
         }
     }
 
-    /// Answers a request. Presence polls, views of the cluster, queries that may take long, new tokens and backups
-    /// continue in the background, so that they do not block the client's other requests.
+    /// Answers a request. Queries, views of the cluster, new tokens and backups continue in the background, so that they do
+    /// not block the client's other requests. Any query can take long, because it waits for overdue timers and unfinished work.
     pub async fn handle(&mut self, request: Request) {
         match request {
             Request::Status { request_id, detail } => {
@@ -90,13 +95,15 @@ impl<'a> RequestHandler<'a> {
             Request::Query { request_id, query: query @ Query::Presence { .. }, wait_ms } => {
                 self.poll_presence(request_id, query, Duration::from_millis(wait_ms.into()))
             }
-            Request::Query { request_id, query, wait_ms } => {
-                let session = self.pipeline.session();
-                let wait = Duration::from_millis(wait_ms.into());
-                match session.try_query(&query, wait).await.transpose() {
-                    Some(result) => send_answer(&self.replier, request_id, result),
-                    None => self.start_read(request_id, session, query, wait),
-                }
+            Request::Query { request_id, query: query @ (Query::Read { .. } | Query::Jobs(_)), wait_ms } => {
+                self.start_read(request_id, query, Duration::from_millis(wait_ms.into()))
+            }
+            Request::Query { request_id, query: query @ Query::Job { .. }, wait_ms: wait_ms @ 1.. } => {
+                self.start_read(request_id, query, Duration::from_millis(wait_ms.into()))
+            }
+            Request::Query { request_id, query, .. } => {
+                let slot = self.query_slots.clone().acquire_owned().await;
+                self.spawn_query(request_id, query, Duration::ZERO, slot.expect("the semaphore is never closed"));
             }
             Request::Backup { request_id } => {
                 let start = BackupRequest::Start(self.pipeline.session());
@@ -122,6 +129,10 @@ impl<'a> RequestHandler<'a> {
         let Ok(slot) = self.poll_slots.clone().try_acquire_owned() else {
             return self.replier.send(rejection(request_id, RequestError::Busy));
         };
+        self.spawn_query(request_id, query, wait, slot);
+    }
+
+    fn spawn_query(&self, request_id: RequestId, query: Query, wait: Duration, slot: OwnedSemaphorePermit) {
         let session = self.pipeline.session();
         let replier = self.replier.clone();
         drop(runtime::spawn(async move {
@@ -151,7 +162,7 @@ impl<'a> RequestHandler<'a> {
         }));
     }
 
-    fn start_read(&mut self, request_id: RequestId, session: RequestSession, query: Query, wait: Duration) {
+    fn start_read(&mut self, request_id: RequestId, query: Query, wait: Duration) {
         self.reads.retain(|read| !read.0.is_finished());
         if self.reads.len() >= READS_PER_SESSION {
             self.caller.broker().metrics().hit(Limit::TopicReads);
@@ -160,6 +171,7 @@ impl<'a> RequestHandler<'a> {
         let Some(slot) = self.caller.broker().try_start_read() else {
             return self.replier.send(rejection(request_id, RequestError::Busy));
         };
+        let session = self.pipeline.session();
         let replier = self.replier.clone();
         self.reads.push(AbortOnDrop(runtime::spawn(async move {
             let result = session.query(&query, wait).await;
