@@ -71,6 +71,8 @@ pub(super) fn run_one(plan: &Plan, outputs: &Outputs) -> Result<u8> {
     if let (Some(first), Verdict::Passed) = (outcome.slow.first(), &outcome.verdict) {
         writeln!(out, "{} overdue, but none for ever. The first: {}", counted(outcome.slow.len(), "wait"), first.text)?;
     }
+    let budgets = if plan.has_budgets() { "with" } else { "without" };
+    writeln!(out, "liveness bound {:.3} s, {budgets} latency budgets", plan.liveness_bound().as_secs_f64())?;
     writeln!(out, "trace {:016x}", outcome.hash)?;
     writeln!(out, "events {}", outcome.events)?;
     writeln!(out, "simulated {:.3} s", outcome.simulated.as_secs_f64())?;

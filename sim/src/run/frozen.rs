@@ -38,7 +38,10 @@ impl Runner<'_> {
             };
             if until >= frozen_at + self.plan.frozen_time() {
                 let freeze_ms = self.plan.mix.freeze_ms;
-                let text = format!("{}. It never ends: see the plan with `freeze-ms {freeze_ms}`", open.violation.text);
+                let text = format!(
+                    "{}. It never ends in the frozen run, which `--set 'freeze-ms {freeze_ms}'` repeats",
+                    open.violation.text
+                );
                 return Err(Verdict::Liveness(Violation { text, ..open.violation }));
             }
         }

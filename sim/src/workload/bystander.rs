@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::RngExt as _;
 use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::messaging::sharing::{Address, Recipients, WhenFull};
@@ -19,12 +20,12 @@ use restante_proto::security::auth::DEFAULT_NAMESPACE;
 use restante_runtime as runtime;
 
 use super::connection::Connection;
-use super::probes::report;
 use super::task::{Task, until};
 use super::topology::{bind, declare_exchange, declare_queue, number, text};
 use super::{admin_login, elapsed, name};
 use crate::checkers::limits::bystanders::{check_cost, deliveries_of};
-use crate::guarantee::Guarantee;
+use crate::env::context;
+use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{Action, CallId, Connect, Delivery, Label, Message, Observation, Reply, Settle, Source};
 use crate::plan::{BYSTANDER, Neighbour, Protocol, Shared, Trouble};
 use crate::transport::retry::RETRY_DELAY;
@@ -61,6 +62,8 @@ struct Parties {
     neighbour: Arc<Connection>,
     /// The application's consumer.
     consumer: CallId,
+    /// The job that the application has sent last, whose history explains a failure.
+    last_job: Mutex<Option<Label>>,
 }
 
 impl Task {
@@ -72,10 +75,11 @@ impl Task {
         self.client.has_troubled_neighbour.store(true, Relaxed);
         let parties = self.set_up_parties(setting).await?;
         if let Err(text) = self.run_jobs(&parties).await {
-            report(
-                Guarantee::Bounded,
-                format!("a neighbour holds up an application: with `neighbour {setting}`, {text}"),
-            );
+            let text = format!("a neighbour holds up an application: with `neighbour {setting}`, {text}");
+            let job = parties.last_job.lock().map(|job| Subject::Message(job.0));
+            let subjects = job.into_iter().chain([Subject::Call(parties.consumer.0)]).collect();
+            let violation = Violation { subjects, ..Violation::new(Guarantee::Bounded, text).at(elapsed()) };
+            context::with(|run| run.report_violation(violation));
         }
         self.client.has_troubled_neighbour.store(false, Relaxed);
         self.close_all().await;
@@ -105,7 +109,7 @@ impl Task {
         }
         self.insist(&application, consume(WORK)).await;
         let consumer = application.consumers.lock().last()?.id;
-        Some(Parties { setting, application, neighbour, consumer })
+        Some(Parties { setting, application, neighbour, consumer, last_job: Mutex::default() })
     }
 
     /// Creates the neighbour's queue. One that is going to be full has one of the limits that reject a message.
@@ -166,6 +170,7 @@ impl Task {
         loop {
             let message = self.bare_message(&[b'x'; 100]);
             let job = Label::of(&message.payload).expect("a bare message has a label");
+            *parties.last_job.lock() = Some(job);
             if self.send_job(&parties.application, parties.setting.shares, WORK, message).await {
                 until(|| self.count_runs(parties, job) > 0).await;
                 return job;

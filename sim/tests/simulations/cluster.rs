@@ -117,13 +117,14 @@ fn check_released(resources: Resources) -> Result<(), String> {
 
 #[test]
 fn voters_must_regain_leader_contact() {
-    assert_eq!(check_released(Resources { clients: 1, ..Resources::default() }), Ok(()));
-    assert!(check_released(Resources { clients: 1, lost_leader_contact: true, ..Resources::default() }).is_err());
+    assert_eq!(check_released(Resources::default()), Ok(()));
+    assert!(check_released(Resources { lost_leader_contact: true, ..Resources::default() }).is_err());
 }
 
 #[test]
-fn resources_count_as_leaked_only_without_clients() {
-    let holding = |clients| Resources { clients, others: vec![("waiters", 1)], ..Resources::default() };
-    assert_eq!(check_released(holding(1)), Ok(()));
-    assert!(check_released(holding(0)).is_err());
+fn whatever_a_server_holds_after_its_clients_have_left_is_leaked() {
+    let holding = |clients, waiters| Resources { clients, others: vec![("waiters", waiters)], ..Resources::default() };
+    assert_eq!(check_released(holding(0, 0)), Ok(()));
+    assert!(check_released(holding(0, 1)).is_err());
+    assert!(check_released(holding(1, 0)).is_err());
 }

@@ -70,7 +70,7 @@ pub(in crate::checkers) fn check(audit: &Audit<'_>, record: &Record<'_>, failure
         Failure::Closed(_) => (case.may_be_closed(), "a handle ended without a cause"),
         Failure::Unavailable(_) => (case.may_be_unanswered(), "a call was turned away without a cause"),
         Failure::Unknown(_) => (
-            case.may_be_unanswered() || case.is_forgotten() || case.is_partly_done(),
+            case.may_be_unanswered() || case.is_forgotten() || case.is_partly_done() || case.is_still_running(),
             "an outcome is unknown without a cause",
         ),
         Failure::Malformed(_) => (false, "a response violates the protocol"),
@@ -539,6 +539,15 @@ impl Case<'_, '_> {
         commands_of(self.audit, self.record)
             .skip_while(|step| step.partial_outcome().is_none())
             .any(|step| step.error().is_some())
+    }
+
+    /// Whether the client timed out on a call of several commands that kept making progress. An HTTP client allows one round
+    /// trip for a request, but a redrive takes one for each of its steps.
+    fn is_still_running(&self) -> bool {
+        let last = commands_of(self.audit, self.record).take_while(|step| step.at <= self.end.at).last();
+        self.record.protocol() == Protocol::Http
+            && self.end.at - self.record.start.at >= self.audit.plan.round_trip()
+            && last.is_some_and(|it| it.partial_outcome().is_some() && self.end.at - it.at < self.audit.round_trip / 2)
     }
 
     /// Whether the cluster no longer has the outcome, because it went with a producer, a consumer or a lease.
