@@ -85,7 +85,8 @@ fn over_budget(audit: &Audit<'_>, wait: &Wait) -> Option<Violation> {
     let budgeted_from = wait.budgeted_from?;
     wait.required(audit, Pace::Fast).into_iter().find_map(|part| {
         edges.iter().zip(&edges[1..]).find_map(|((from, fault), (to, _))| {
-            let (start, end) = (part.start.max(*from).max(budgeted_from), part.end.min(*to));
+            let start = part.start.max(*from).max(budgeted_from);
+            let end = part.end.min(*to);
             let budget = fault.map_or(GENERAL_BUDGET, Fault::budget);
             (end.saturating_sub(start) > budget).then(|| {
                 let cause = fault.map_or("the start".to_owned(), |fault| format!("`{fault}`"));

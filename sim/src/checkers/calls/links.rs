@@ -171,12 +171,11 @@ fn continues_deletion(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_
 /// Whether the client library restarts a deletion after a step of it. It could then chase new objects for ever.
 /// The other clients restart it when they repeat the whole call.
 fn restarts_deletion(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_>) -> bool {
-    let is_other_step = |step: &Logged<'_>| {
-        step.partial_outcome().is_some() && step.command.request_id() != logged.command.request_id()
-    };
+    // A late copy of the first step has that step's request id, and is answered without effect.
+    let first_step = || earlier_steps(audit, record, logged).find(|step| step.partial_outcome().is_some());
     record.protocol() == Protocol::Library
         && matches!(logged.operation(), Some(Operation::DeleteObjects { .. }))
-        && earlier_steps(audit, record, logged).any(is_other_step)
+        && first_step().is_some_and(|step| step.command.request_id() != logged.command.request_id())
 }
 
 /// Whether a redrive starts where an earlier step of the call has stopped.

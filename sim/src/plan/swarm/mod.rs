@@ -126,7 +126,7 @@ fn workload(plan: &mut Plan, rng: &mut SeededRng) {
     plan.protocols = subset(rng, Protocol::VARIANTS, &[0.1, 0.3, 0.6]);
     plan.protocols.insert(pick(rng, Protocol::VARIANTS));
     // The library has the most operations, and is the only client that is itself under test.
-    plan.protocols.extend(rng.random_bool(0.3).then_some(Protocol::Library));
+    plan.protocols.extend(rng.random_bool(0.2).then_some(Protocol::Library));
     plan.clients = pick(rng, &[1, 1, 2, 2, 3, 4]);
     plan.operations = plan.clients * rng.random_range(40..=70);
     plan.payload = rng.random_range(0..=64)..=pick(rng, &[64, 400, 400, 400, 2000, 4000, 20_000]);
