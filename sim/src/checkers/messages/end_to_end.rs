@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use restante_model::{Arrival, Event};
+use restante_model::{Arrival, Event, Removal};
 use restante_proto::messaging::session;
+use restante_proto::messaging::sharing::Address;
 use restante_proto::request::command::MESSAGE_KEY;
 
 use super::sends::outgoing;
@@ -74,15 +75,32 @@ pub(in crate::checkers) fn check_order(audit: &Audit<'_>) -> Checked {
     Ok(())
 }
 
+/// The messages that an inbox has dead-lettered. P3 does not apply to their keys.
+fn dead_letters_of_inboxes(audit: &Audit<'_>) -> BTreeSet<Label> {
+    let labels = audit.log.events_between(0, audit.end.known).iter().filter_map(|(_, event)| match event {
+        Event::Removed { place, stored, cause: Removal::DeadLettered, .. }
+            if matches!(place.address, Address::Inbox(_)) =>
+        {
+            Label::of_content(&stored.message.content)
+        }
+        _ => None,
+    });
+    labels.collect()
+}
+
 /// A first settlement that succeeds proves that its lease was running. No later message of its key was leased by then.
 pub(in crate::checkers) fn check_keys(audit: &Audit<'_>) -> Checked {
     let mut settlements = BTreeMap::new();
+    let unordered = dead_letters_of_inboxes(audit);
+    let is_ordered = |seen: &Delivery| Label::of(&seen.payload).is_none_or(|label| !unordered.contains(&label));
     let mut by_key = BTreeMap::<_, Vec<_>>::new();
     for record in audit.judged() {
         match (record.action, record.namespace()) {
             (Action::Settle { delivery, .. }, _) => _ = settlements.entry(*delivery).or_insert(record),
             (Action::Consume(Source::Queue { queue, .. }), Some(namespace)) => {
-                for (at, id, seen) in record.deliveries().filter(|(.., seen)| is_first_delivery(seen)) {
+                for (at, id, seen) in
+                    record.deliveries().filter(|(.., seen)| is_first_delivery(seen) && is_ordered(seen))
+                {
                     if let Some((_, key)) = seen.headers.iter().flatten().find(|(name, _)| name == MESSAGE_KEY) {
                         by_key.entry((namespace, queue, key)).or_default().push((
                             at,
