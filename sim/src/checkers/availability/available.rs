@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use restante_model::Response;
+use restante_proto::ErrorCode;
 use restante_proto::queue::LeaseStatus;
 use restante_runtime::Event;
 
@@ -19,7 +20,7 @@ use crate::checkers::calls::links::{at_tag, commands_of};
 use crate::checkers::log::Logged;
 use crate::checkers::messages::deliveries;
 use crate::checkers::mqtt;
-use crate::checkers::security::authorized::last_throttled;
+use crate::checkers::security::authorized::{last_throttled, refusals};
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{Action, ActionKind, DeliveryId, Pace, Reply, Settle, is_answer};
 use crate::observed::Observed;
@@ -186,8 +187,12 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
         let what = format!("the answer to {:?} over {}", ActionKind::from(record.action), record.protocol());
         // The workload may first try for a round trip to start the library with the address of only one server.
         let own_attempt = audit.round_trip * u32::from(matches!(record.action, Action::Connect(_)));
+        // P6 owes nothing to a client without a valid credential. Its call must only end, once servers have confirmed that.
+        let is_logged_out = refusals(audit, record.connection, record.start.at, record.end.at)
+            .any(|error| matches!(error, ErrorCode::Unauthenticated(_)));
         waits.push(Wait {
-            budgeted_from: (record.protocol() == Protocol::Library).then_some(during.start + own_attempt),
+            budgeted_from: (record.protocol() == Protocol::Library && !is_logged_out)
+                .then_some(during.start + own_attempt),
             client: record.process.client.clone(),
             what,
             during,
