@@ -3,7 +3,7 @@
 //! ```text
 //! lock            held by the running process
 //! prepared        the server that an empty directory is meant for; removed once there is an identity
-//! manifest        magic number, format, disk id and creation time
+//! manifest        magic number, format, disk id, creation time, and whether the disk has had an identity
 //! identity        cluster, server name and replica id; absent until the server joins
 //! addresses       the server's name, port and peers at its last start; only a source of defaults
 //! restored        present if the state came from a backup
@@ -165,11 +165,14 @@ pub(super) struct Manifest {
     created_unix_ms: u64,
 }
 
+/// Follows the [`Manifest`] in its file once the disk has an identity. Release 0.3 neither writes nor reads it.
+const HAS_IDENTITY: u8 = 1;
+
 /// An open data directory, locked until it is dropped.
 pub struct DataDirectory {
     disk: Arc<dyn Disk>,
     _lock: Box<dyn Any + Send + Sync>,
-    disk_id: u128,
+    manifest: Manifest,
     identity: Option<Identity>,
     restore_info: Option<RestoreInfo>,
     quarantine: Option<Quarantined>,
@@ -186,7 +189,7 @@ impl fmt::Debug for DataDirectory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("DataDirectory")
             .field("directory", &self.disk.describe())
-            .field("disk_id", &self.disk_id)
+            .field("disk_id", &self.disk_id())
             .field("identity", &self.identity)
             .finish_non_exhaustive()
     }
@@ -311,8 +314,9 @@ impl DataDirectory {
             Some(None) => return Err(OpenError::IncompleteRestore { directory: disk.describe() }),
         };
         let manifest = small_file::read(&*disk, MANIFEST, MANIFEST_KIND).map_err(failed(MANIFEST, MANIFEST_KIND))?;
-        let manifest = match manifest {
-            Some(bytes) => postcard::from_bytes::<Manifest>(&bytes)
+        let (manifest, had_identity) = match manifest {
+            Some(bytes) => postcard::take_from_bytes::<Manifest>(&bytes)
+                .map(|(manifest, rest)| (manifest, rest.first() == Some(&HAS_IDENTITY)))
                 .map_err(|_| OpenError::Damaged { file: MANIFEST.to_owned() })?,
             None => {
                 Self::check_no_foreign_files(&*disk)?;
@@ -321,7 +325,7 @@ impl DataDirectory {
                 if [IDENTITY, "log", "checkpoint"].iter().any(|known| rest.iter().any(|name| name == known)) {
                     return Err(OpenError::Damaged { file: MANIFEST.to_owned() });
                 }
-                Self::write_new_manifest(&*disk)?
+                (Self::write_new_manifest(&*disk)?, false)
             }
         };
         let identity = small_file::read(&*disk, IDENTITY, IDENTITY_KIND).map_err(failed(IDENTITY, IDENTITY_KIND))?;
@@ -329,6 +333,8 @@ impl DataDirectory {
             Some(bytes) => {
                 Some(postcard::from_bytes(&bytes).map_err(|_| OpenError::Damaged { file: IDENTITY.to_owned() })?)
             }
+            // With its old id, the disk would get its old replica id back, without the votes and entries of that replica.
+            None if had_identity => return Err(OpenError::Damaged { file: IDENTITY.to_owned() }),
             // Only a server with an identity or a restore creates a checkpoint. The identity was lost, and the disk
             // must not pass as new.
             None if restore_info.is_none() && disk.list("")?.iter().any(|name| name == "checkpoint") => {
@@ -342,8 +348,12 @@ impl DataDirectory {
         }
         // The previous process may have crashed between a rename and its sync.
         disk.sync_directory("")?;
+        // Release 0.3 or a crash has left the identity unrecorded. Errors are ignored, so that a server starts on a full disk.
+        if identity.is_some() && !had_identity {
+            let _ = Self::record_identity(&*disk, &manifest);
+        }
         let quarantine = Self::read_quarantined(&*disk)?;
-        Ok(Self { disk, _lock: lock, disk_id: manifest.disk_id, identity, restore_info, quarantine })
+        Ok(Self { disk, _lock: lock, manifest, identity, restore_info, quarantine })
     }
 
     pub(super) fn write_new_manifest(disk: &dyn Disk) -> io::Result<Manifest> {
@@ -354,9 +364,14 @@ impl DataDirectory {
         Ok(manifest)
     }
 
+    /// Records in the manifest that the disk has an identity, which must already be durable.
+    fn record_identity(disk: &dyn Disk, manifest: &Manifest) -> io::Result<()> {
+        small_file::write(disk, "", MANIFEST, MANIFEST_KIND, &frame::encode(&(manifest, HAS_IDENTITY)))
+    }
+
     /// Returns the random id assigned when the directory was created or last quarantined.
     pub fn disk_id(&self) -> u128 {
-        self.disk_id
+        self.manifest.disk_id
     }
 
     /// Returns the identity, once the server has joined a cluster.
@@ -376,6 +391,7 @@ impl DataDirectory {
     pub fn set_identity(&mut self, identity: Identity) -> io::Result<()> {
         small_file::write(&*self.disk, "", IDENTITY, IDENTITY_KIND, &frame::encode(&identity))?;
         self.identity = Some(identity);
+        Self::record_identity(&*self.disk, &self.manifest)?;
         Self::remove_preparation(&*self.disk);
         Ok(())
     }
@@ -393,7 +409,7 @@ impl DataDirectory {
     /// # Errors
     /// Fails on an I/O error.
     pub fn renew_disk_id(&mut self) -> io::Result<()> {
-        self.disk_id = Self::write_new_manifest(&*self.disk)?.disk_id;
+        self.manifest = Self::write_new_manifest(&*self.disk)?;
         Ok(())
     }
 
@@ -427,7 +443,7 @@ impl DataDirectory {
         self.identity = None;
         self.restore_info = None;
         self.quarantine = Self::read_quarantined(&*self.disk)?;
-        self.disk_id = Self::write_new_manifest(&*self.disk)?.disk_id;
+        self.manifest = Self::write_new_manifest(&*self.disk)?;
         Ok(())
     }
 }

@@ -139,6 +139,26 @@ fn set_identity_is_atomic_across_crashes() {
     }
 }
 
+/// Otherwise the disk would rejoin under its old replica id, having forgotten its vote and its log.
+#[test]
+fn directory_that_has_lost_all_but_its_manifest_is_damaged() {
+    let is_damaged_without_identity = |disk: FaultDisk| {
+        let mut files = disk.kill().files();
+        files.remove("identity");
+        matches!(open(&FaultDisk::with(&files)), Err(OpenError::Damaged { file }) if file == "identity")
+    };
+    let disk = FaultDisk::new();
+    open(&disk).unwrap().set_identity(identity()).unwrap();
+    assert!(is_damaged_without_identity(disk));
+
+    // Release 0.3 writes only the identity, and the next start records it.
+    let disk = FaultDisk::new();
+    drop(open(&disk).unwrap());
+    small_file::write(&disk, "", IDENTITY, IDENTITY_KIND, &frame::encode(&identity())).unwrap();
+    drop(open(&disk).unwrap());
+    assert!(is_damaged_without_identity(disk));
+}
+
 #[test]
 fn reports_damage_newer_formats_and_foreign_directories() {
     let disk = FaultDisk::new();

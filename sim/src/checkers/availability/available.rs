@@ -173,7 +173,10 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
         }
         start = start.max(last_window_opened(audit, record, start).unwrap_or_default());
         let throttled = last_throttled(audit, record.connection, record.start.at, record.end.at);
-        let during = start.max(throttled.unwrap_or_default()).max(backpressured_until(audit, record));
+        // The wait of a long poll or a request begins only once the quota has admitted it.
+        let during = start
+            .max(throttled.map_or(Duration::ZERO, |at| at + record.action.wait()))
+            .max(backpressured_until(audit, record));
         let store_outage_end = audit.store_outage_end(record, during, record.end.at);
         let during = store_outage_end.map_or(during, |end| during.max(end.min(record.end.at)))..record.end.at;
         // An MQTT connection ends with its socket, and its own checker demands a cause for that.
