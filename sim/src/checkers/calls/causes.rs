@@ -253,9 +253,14 @@ impl<'b, 'a> Suspect<'b, 'a> {
         self.earlier().flat_map(|record| record.links.iter().map(move |link| (record, link))).any(|(record, link)| {
             let trimmed =
                 || audit.state(logged.state).destinations.get(&link.id).map_or(up_to, |log| log.topic.trimmed);
+            // A repeated attach reports the cursor's position, which another client may have advanced under the same epoch.
+            let reported = || {
+                let attaches = commands_of(audit, record).filter_map(Logged::attached);
+                attaches.filter(|it| it.link.epoch == epoch).map(|it| it.acked).fold(link.acked, Ord::max)
+            };
             link.epoch == epoch
                 && (!closes || self.has_left(record))
-                && up_to <= skippable_end(audit, link.id, acked.max(link.acked).max(trimmed()), audit.moment(logged.at))
+                && up_to <= skippable_end(audit, link.id, acked.max(reported()).max(trimmed()), audit.moment(logged.at))
         })
     }
 

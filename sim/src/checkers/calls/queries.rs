@@ -6,7 +6,7 @@ use std::time::Duration;
 use restante_model::{Event, Messages, Model, Role, normalize};
 use restante_proto::messaging::retention::{Bookmark, Start};
 use restante_proto::messaging::sharing::Address;
-use restante_proto::monitoring::overview::{Item, OverviewQuery, Sort};
+use restante_proto::monitoring::overview::{Details, Item, OverviewQuery, Sort};
 use restante_proto::request::query::{Answer, Query};
 use restante_proto::routing::{RoutingAnswer, RoutingQuery};
 use restante_proto::security::auth::Actor;
@@ -188,7 +188,25 @@ impl Read<'_, '_> {
         }
         messages.len() == self.messages.len()
             && self.messages.iter().zip(&messages).all(|(seen, expected)| is_shown(seen, expected))
-            && self.answer.matches(&normalize(answer))
+            && self.is_answer(answer)
+    }
+
+    /// Whether the client has seen `answer`. Consumers that have all stalled for 0 ms at an entry may differ a moment later,
+    /// so an overview may name any of them.
+    fn is_answer(&self, answer: Answer) -> bool {
+        let Answer::Overview(overview) = &answer else { return self.answer.matches(&normalize(answer)) };
+        let mut pattern = self.answer.pattern().clone();
+        for (index, item) in overview.items.iter().enumerate() {
+            if let Details::Queue(queue) = &item.details
+                && queue.stalled_consumer.as_ref().is_some_and(|it| it.stalled_ms == 0)
+                && let Some(seen) = pattern.pointer_mut(&format!("/Overview/items/{index}/details/Queue"))
+                && let Some(seen) =
+                    seen.as_object_mut().filter(|it| it.get("stalled_consumer").is_some_and(|it| it.is_object()))
+            {
+                seen.remove("stalled_consumer");
+            }
+        }
+        Known::partly(pattern).matches(&normalize(answer))
     }
 
     /// Servers measure rates and ages, so the model cannot sort by them. A server chooses and adds up the items, applies
@@ -212,7 +230,7 @@ impl Read<'_, '_> {
             // A chosen item is missing from the page only if it was deleted.
             all.items.sort_by_key(|item| (position(item), describe(item).is_some()));
             page.items = all.items.iter().take(page.items.len()).filter_map(describe).cloned().collect();
-            self.answer.matches(&normalize(Answer::Overview(page)))
+            self.is_answer(Answer::Overview(page))
         })
     }
 
