@@ -16,6 +16,7 @@ use super::stay::Logged;
 use super::{Checked, Pair};
 use crate::guarantee::Guarantee::{Authorized, Honest};
 use crate::history::brief;
+use crate::plan::{DiskFault, Fault};
 
 /// The options of a subscription, which [`SessionSubscription::options`] stores in a fixed format.
 #[derive(Debug, Clone, Copy, Default)]
@@ -198,12 +199,24 @@ impl<'a> Pair<'a> {
         if self.is_denied(&needs::session_change(&request.change), request.sent, until) {
             return self.check_code(request, self.failure_code(0x87));
         }
+        if request.answer.is_some()
+            && matches!(request.change, SessionChange::Subscribe { .. })
+            && self.may_have_full_disk(request.sent.at, until)
+        {
+            return self.check_code(request, self.failure_code(0x97));
+        }
         if request.answer.is_none() && next.is_none() {
             return self.owe_command("a change to a subscription", request.sent.at.max(self.stay.attach.at), None);
         }
         let at = request.answer.map_or(request.sent.at, |(moment, _)| moment.at).max(self.stay.attach.at);
         let violation = self.violation(Honest, at, "a permitted change to a subscription is not in the log", "");
         Err(violation.answers(brief(&request.change), "no such command at this point in the session"))
+    }
+
+    /// Whether a disk may have been full between two times. A server then rejects subscriptions beyond an allowance.
+    fn may_have_full_disk(&self, from: Duration, to: Duration) -> bool {
+        let mut faults = self.socket.audit.history.faults.iter().filter(|it| it.during.start <= to);
+        faults.any(|it| matches!(it.fault, Fault::Disk(DiskFault::FullDisk(..)))) && self.socket.has_met_fault(from..to)
     }
 
     /// `a/#` includes `a`, and a full subscriber at QoS 1 or 2 rejects publishes, exactly if the user may ask for that.
