@@ -20,7 +20,7 @@ use crate::task::AbortOnDrop;
 const POLLS_PER_SESSION: usize = 16;
 /// Maximum concurrent reads of retained topics per session.
 const READS_PER_SESSION: usize = 1024;
-/// Maximum concurrent queries per session, apart from polls and reads. A further one waits, with the requests behind it.
+/// Maximum concurrent queries per session, apart from polls and reads. At the limit, the connection stops reading requests.
 const QUERIES_PER_SESSION: usize = 64;
 /// Maximum number of tokens that a session creates at once. They share log entries, which makes provisioning fast.
 const TOKENS_PER_SESSION: usize = 256;

@@ -165,7 +165,7 @@ pub(super) struct Manifest {
     created_unix_ms: u64,
 }
 
-/// Follows the [`Manifest`] in its file once the disk has an identity. Release 0.3 neither writes nor reads it.
+/// The byte that is appended to the manifest once the file `identity` is written. Release 0.3 neither writes nor reads it.
 const HAS_IDENTITY: u8 = 1;
 
 /// An open data directory, locked until it is dropped.

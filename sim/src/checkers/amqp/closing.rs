@@ -12,7 +12,7 @@ use restante_proto::security::auth::Actor;
 use super::requests::LOCK_WAIT;
 use super::{Connection, Socket};
 use crate::checkers::audit::Checked;
-use crate::checkers::security::authorized::{REVOCATION_TIME, is_logged_out, refusals};
+use crate::checkers::security::authorized::{REVOCATION_TIME, is_logged_out, login_rejections};
 use crate::guarantee::Guarantee::{Authorized, Available, Durable, Honest};
 use crate::guarantee::Violation;
 use crate::history::amqp::{ChannelId, Request, Response};
@@ -28,7 +28,7 @@ impl<'a> Socket<'a> {
     fn is_shut_out(&self, by: Duration) -> bool {
         let id = self.record.id;
         let since = self.record.start.at;
-        refusals(self.audit, id, since, by).next().is_some()
+        login_rejections(self.audit, id, since, by).next().is_some()
             || self.audit.decisions(id, since, by).any(|it| {
                 it.connection != Some(id)
                     || matches!(it.decision.ruling, restante_broker::Ruling::TooManyConnections(_))

@@ -20,7 +20,7 @@ use crate::checkers::calls::links::{at_tag, commands_of};
 use crate::checkers::log::Logged;
 use crate::checkers::messages::deliveries;
 use crate::checkers::mqtt;
-use crate::checkers::security::authorized::{last_throttled, refusals};
+use crate::checkers::security::authorized::{last_throttled, login_rejections};
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{Action, ActionKind, DeliveryId, Pace, Reply, Settle, is_answer};
 use crate::observed::Observed;
@@ -190,8 +190,8 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
         let what = format!("the answer to {:?} over {}", ActionKind::from(record.action), record.protocol());
         // The workload may first try for a round trip to start the library with the address of only one server.
         let own_attempt = audit.round_trip * u32::from(matches!(record.action, Action::Connect(_)));
-        // P6 owes nothing to a client without a valid credential. Its call must only end, once servers have confirmed that.
-        let is_logged_out = refusals(audit, record.connection, record.start.at, record.end.at)
+        // The guarantee of availability (P6) covers only clients with a valid credential, so the others have no budget.
+        let is_logged_out = login_rejections(audit, record.connection, record.start.at, record.end.at)
             .any(|error| matches!(error, ErrorCode::Unauthenticated(_)));
         waits.push(Wait {
             budgeted_from: (record.protocol() == Protocol::Library && !is_logged_out)

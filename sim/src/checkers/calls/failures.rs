@@ -24,7 +24,7 @@ use crate::checkers::audit::{Audit, Checked, Moment, Record, ensure};
 use crate::checkers::log::Logged;
 use crate::checkers::messages::deliveries::topics::is_skippable;
 use crate::checkers::messages::sends::{outgoing, sender_of};
-use crate::checkers::security::authorized::{is_denied, is_revoked, last_throttled, needs_of, refusals};
+use crate::checkers::security::authorized::{is_denied, is_revoked, last_throttled, login_rejections, needs_of};
 use crate::checkers::timing::schedules::Occurrences;
 use crate::guarantee::Guarantee;
 use crate::history::{Action, DeliveryId, Failure, Known, Settle, Source, brief};
@@ -252,11 +252,11 @@ impl Case<'_, '_> {
     }
 
     /// How gates have refused or ended the call's login. A connection repeats the error with which it has ended.
-    fn refusals(&self) -> impl Iterator<Item = &ErrorCode> {
+    fn login_rejections(&self) -> impl Iterator<Item = &ErrorCode> {
         let Self { audit, record, end, .. } = *self;
         let logs_in = record.is_http() && record.protocol() != Protocol::WebSocket;
         let since = if logs_in { record.start } else { audit.call(record.connection).start };
-        refusals(audit, record.connection, since.at, end.at)
+        login_rejections(audit, record.connection, since.at, end.at)
     }
 
     /// Whether a decision of a gate explains `code`. A handle repeats the denial with which it has ended.
@@ -277,7 +277,7 @@ impl Case<'_, '_> {
                 Ruling::TooManyConnections(limit) => Some(ExceededQuota::Connections(limit)),
                 _ => None,
             });
-        self.refusals().any(|error| match error {
+        self.login_rejections().any(|error| match error {
             ErrorCode::Unauthenticated(_) => code.may_be("Unauthenticated"),
             _ => code.matches(error),
         }) || (code.may_be("NotFound") && record.actors.iter().any(has_lost_namespace))
@@ -512,7 +512,7 @@ impl Case<'_, '_> {
         self.is_released()
             || self.endings().next().is_some()
             || self.has_rival()
-            || self.refusals().any(|error| *error != ErrorCode::PermissionsChanged)
+            || self.login_rejections().any(|error| *error != ErrorCode::PermissionsChanged)
             || may_be_interrupted(
                 audit,
                 record,

@@ -75,7 +75,7 @@ pub(in crate::checkers) fn check_order(audit: &Audit<'_>) -> Checked {
     Ok(())
 }
 
-/// The messages that an inbox has dead-lettered. P3 does not apply to their keys.
+/// The messages that an inbox has dead-lettered. The guarantee of order per key (P3) excludes them.
 fn dead_letters_of_inboxes(audit: &Audit<'_>) -> BTreeSet<Label> {
     let labels = audit.log.events_between(0, audit.end.known).iter().filter_map(|(_, event)| match event {
         Event::Removed { place, stored, cause: Removal::DeadLettered, .. }

@@ -151,7 +151,7 @@ pub(in crate::checkers) fn is_denied(
 }
 
 /// The errors with which gates have refused or ended a login of a connection between two times.
-pub(in crate::checkers) fn refusals<'a>(
+pub(in crate::checkers) fn login_rejections<'a>(
     audit: &Audit<'a>,
     connection: CallId,
     from: Duration,
@@ -170,7 +170,7 @@ pub(in crate::checkers) fn is_logged_out(audit: &Audit<'_>, record: &Record<'_>,
 
 /// Whether a server has ended the connection of `record` between two moments, for its login or a lost permission.
 pub(in crate::checkers) fn is_revoked(audit: &Audit<'_>, record: &Record<'_>, from: Moment, to: Moment) -> bool {
-    refusals(audit, record.connection, from.at.saturating_sub(REVOCATION_TIME + audit.round_trip), to.at)
+    login_rejections(audit, record.connection, from.at.saturating_sub(REVOCATION_TIME + audit.round_trip), to.at)
         .next()
         .is_some()
 }
