@@ -461,6 +461,8 @@ impl ClientSession {
         }
         let is_retried = match pending.kind {
             RequestKind::Query { .. } | RequestKind::Admin(_) => error_code == ErrorCode::Busy,
+            // The cluster does not remember `Busy`, so the copy that was sent on a lost connection may still succeed.
+            RequestKind::Operate(_) if pending.maybe_applied && error_code == ErrorCode::Busy => true,
             // These and internal requests are retried until they get a definite answer.
             RequestKind::Detach { .. } | RequestKind::Barrier { .. } | RequestKind::Nack { .. } => {
                 is_transient(&error_code)

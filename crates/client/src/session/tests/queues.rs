@@ -452,6 +452,23 @@ fn long_poll_outlasts_the_request_timeout_and_keeps_its_id() {
     assert!(matches!(&harness.responses()[..], [Ok(Response::Answer { messages, .. })] if messages[1].payload == "b"));
 }
 
+#[test]
+fn busy_rejection_is_final_only_if_no_other_copy_of_the_operation_may_succeed() {
+    for is_resent in [false, true] {
+        let mut harness = Harness::up(settings());
+        harness.session.operate(harness.now, Operation::RunSchedule { name: name("nightly") }, 0);
+        let sent = harness.commands();
+        let [Sent::Other { request_id, .. }] = sent[..] else { panic!("one command") };
+        if is_resent {
+            assert_eq!(harness.fail_over(), sent);
+        }
+        harness.reject(request_id, ErrorCode::Busy);
+        assert_eq!(harness.errors().is_empty(), is_resent);
+        harness.advance(RETRY_DELAY);
+        assert_eq!(harness.commands() == sent, is_resent);
+    }
+}
+
 fn complete(bytes: usize) -> Settlement {
     Settlement::Complete(vec![7; bytes].into())
 }
