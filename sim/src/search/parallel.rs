@@ -6,8 +6,6 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
 use std::thread;
 
 use parking_lot::Mutex;
@@ -31,48 +29,51 @@ pub fn run_ordered<I, T>(
     items: impl Iterator<Item = I> + Send,
     jobs: usize,
     work: impl Fn(&I) -> T + Sync,
-    mut on_result: impl FnMut(I, T) -> ControlFlow<()>,
+    on_result: impl FnMut(I, T) -> ControlFlow<()> + Send,
 ) where
     I: Send,
     T: Send,
 {
     let items = Mutex::new(items.enumerate());
-    let stop = AtomicBool::new(false);
-    let (results, receiver) = mpsc::channel();
+    let reporter = Mutex::new(Reporter { on_result, out_of_order: BTreeMap::new(), next: 0, has_stopped: false });
+    // Each worker reports its own result before it takes another item, so that it starts no run after the one that stops the search.
+    let worker = || {
+        while !reporter.lock().has_stopped {
+            let Some((index, item)) = items.lock().next() else { break };
+            let result = work(&item);
+            reporter.lock().report(index, item, result);
+        }
+    };
     thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
-            let items = &items;
-            let stop = &stop;
-            let work = &work;
-            let results = results.clone();
-            let thread = move || {
-                while !stop.load(Ordering::Relaxed) {
-                    let Some((index, item)) = items.lock().next() else { break };
-                    let result = work(&item);
-                    if results.send((index, item, result)).is_err() {
-                        break;
-                    }
-                }
-            };
             let builder = thread::Builder::new().name(THREAD_NAME.to_owned()).stack_size(STACK_BYTES);
             builder
-                .spawn_scoped(scope, thread)
+                .spawn_scoped(scope, worker)
                 .unwrap_or_else(|error| panic!("cannot spawn a simulation thread: {error}"));
         }
-        drop(results);
-        let mut out_of_order = BTreeMap::new();
-        let mut next = 0;
-        for (index, item, result) in receiver {
-            out_of_order.insert(index, (item, result));
-            while let Some((item, result)) = out_of_order.remove(&next) {
-                next += 1;
-                if on_result(item, result).is_break() {
-                    // Workers see the flag after their current item.
-                    return stop.store(true, Ordering::Relaxed);
-                }
-            }
-        }
     });
+}
+
+/// Passes results to `on_result` in input order.
+struct Reporter<I, T, F> {
+    on_result: F,
+    /// The results that wait for an earlier one, by the index of their item.
+    out_of_order: BTreeMap<usize, (I, T)>,
+    /// The index of the next result to pass on.
+    next: usize,
+    has_stopped: bool,
+}
+
+impl<I, T, F: FnMut(I, T) -> ControlFlow<()>> Reporter<I, T, F> {
+    fn report(&mut self, index: usize, item: I, result: T) {
+        self.out_of_order.insert(index, (item, result));
+        while !self.has_stopped
+            && let Some((item, result)) = self.out_of_order.remove(&self.next)
+        {
+            self.next += 1;
+            self.has_stopped = (self.on_result)(item, result).is_break();
+        }
+    }
 }
 
 /// Runs `work` for each item on `jobs` threads, and returns the results in input order.
@@ -109,6 +110,13 @@ mod tests {
             if results.len() == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         results
+    }
+
+    #[test]
+    fn one_thread_starts_no_run_after_the_one_that_stops_the_search() {
+        let started = Mutex::new(Vec::new());
+        run_ordered(0..60, 1, |item| started.lock().push(*item), |_, ()| ControlFlow::Break(()));
+        assert_eq!(started.into_inner(), [0]);
     }
 
     #[test]

@@ -149,7 +149,7 @@ impl<'a> Pair<'a> {
                     || (request.sent != self.socket.opened && plain(change) == request.change);
                 is_same && window.contains(&logged.position)
             }) else {
-                self.check_denied(&request, changes.peek().map(|(_, next)| *next))?;
+                self.check_denied(&request, changes.peek().map(|(next, _)| next.at))?;
                 continue;
             };
             self.check_admitted(&request, logged, change)?;
@@ -193,15 +193,16 @@ impl<'a> Pair<'a> {
         Err(violation.answers(format!("{expected:x?}"), format!("{code:x?}")))
     }
 
-    /// Checks a request that is not in the log, where `next` follows instead.
-    fn check_denied(&mut self, request: &Request, next: Option<&SessionChange>) -> Checked {
+    /// Checks a request that is not in the log. `next` is when the session's next change was logged instead, if any was.
+    fn check_denied(&mut self, request: &Request, next: Option<Duration>) -> Checked {
         let until = request.answer.map_or(Duration::MAX, |(moment, _)| moment.at);
         if self.is_denied(&needs::session_change(&request.change), request.sent, until) {
             return self.check_code(request, self.failure_code(0x87));
         }
-        if request.answer.is_some()
-            && matches!(request.change, SessionChange::Subscribe { .. })
-            && self.may_have_full_disk(request.sent.at, until)
+        // A client that drops its socket reads no answer, but a later change in the log shows that the server had decided.
+        let decided = request.answer.map(|(moment, _)| moment.at).or(next);
+        if matches!(request.change, SessionChange::Subscribe { .. })
+            && decided.is_some_and(|decided| self.may_have_full_disk(request.sent.at, decided))
         {
             return self.check_code(request, self.failure_code(0x97));
         }

@@ -26,7 +26,7 @@ use crate::rng::{SeededRng, seeded_rng};
 const RANDOM_FAULTS_MS: u64 = 9000;
 
 /// The share of the seeds that are feature seeds.
-const FEATURE_SEED_SHARE: f64 = 0.6;
+const FEATURE_SEED_SHARE: f64 = 0.7;
 
 /// The label of a step's own RNG, the shares of the cluster seeds and of the feature seeds that take the step, and what it does
 /// to the plan.

@@ -27,7 +27,7 @@ pub(super) fn cluster(plan: &mut Plan, rng: &mut SeededRng) {
 
 /// One server is cheapest. Three show whether a feature survives forwarding, elections and snapshots.
 pub(super) fn small_cluster(plan: &mut Plan, rng: &mut SeededRng) {
-    plan.servers = ('a'..).take(pick(rng, &[1, 3])).map(String::from).collect();
+    plan.servers = ('a'..).take(pick(rng, &[1, 1, 3])).map(String::from).collect();
 }
 
 pub(super) fn odd_hosts(plan: &mut Plan, rng: &mut SeededRng) {
