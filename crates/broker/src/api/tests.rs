@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use restante_proto::limits::usage::Resource;
 use restante_proto::messaging::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::messaging::retention::{Retention, Start};
 use restante_proto::messaging::sharing::{AckAndSend, Address, Delivered, Recipients, ResultHeader, SendOptions};
@@ -16,8 +17,10 @@ use restante_proto::wire::frame;
 use restante_proto::{ConsumerId, ErrorCode, Name, Offset, ServerAddress, Tag};
 use restante_runtime as runtime;
 use restante_runtime::{Host, RealNetwork};
+use restante_state::Response;
 use restante_storage::testing::{FaultDisk, TestRuntime};
 
+use crate::random::new_request_id;
 use crate::task::AbortOnDrop;
 use crate::{
     AuthSettings, Broker, Caller, OutgoingMessage, PeekOptions, Pipeline, Placement, Presented, ReceiveOptions,
@@ -326,4 +329,21 @@ async fn only_idle_producers_are_evicted() {
     let newest = open("c").await.0;
     assert_eq!(registry.pooled_producer_ids(), [busy.0, newest.0]);
     until(async || session.state().producer(idle).is_none()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_continues_on_a_new_producer_if_an_administrator_closes_its_own() {
+    let server = Server::start().await;
+    let session = server.session();
+    let sends = ["a", "b"].map(|payload| message(jobs(), payload));
+    let sender = anonymous();
+    let close_producers = async {
+        // The batch proposes its producer in a task of its own.
+        tokio::task::yield_now().await;
+        let operation = Operation::DeleteObjects { user: None, resource: Resource::Producers, key: None, as_of: None };
+        session.propose(&operation.command(new_request_id())).await
+    };
+    let (sent, closed) = tokio::join!(session.send_batch(&sender, &sends), close_producers);
+    assert!(matches!(closed, Ok(Response::Operated(Outcome::Removed { messages: 1, .. }))), "{closed:?}");
+    assert!(sent.as_ref().unwrap().iter().all(Result::is_ok), "{sent:?}");
 }

@@ -290,20 +290,42 @@ impl RequestSession {
         limits::HTTP_BATCH_MAX.min(self.state().quotas().producer_max_in_flight as usize)
     }
 
-    /// Sends messages in order on one temporary producer and returns each outcome. A retry is deduplicated only for the
+    /// Sends messages in order on a temporary producer and returns each outcome. A retry is deduplicated only for the
     /// messages that have an idempotency key. If one message is invalid or not permitted, none is sent.
     pub async fn send_batch(&self, sender: &Name, sends: &[OutgoingMessage]) -> Result<Outcomes, RequestError> {
-        let temporary = self.temporary_producer(sender, sends).await?;
-        let producer = self.opened(&temporary).await?;
+        let mut temporary = self.temporary_producer(sender, sends).await?;
+        let mut outcomes = Vec::with_capacity(sends.len());
+        loop {
+            match self.send_until_closed(sender, &temporary, &sends[outcomes.len()..]).await {
+                Ok(completed) => outcomes.extend(completed),
+                Err(failure) if outcomes.is_empty() => return Err(failure),
+                Err(failure) => outcomes.resize(sends.len(), Err(failure)),
+            }
+            if outcomes.len() == sends.len() {
+                return Ok(outcomes);
+            }
+            temporary = InternalProducer::open(&self.node.registry, self.author(), sender);
+        }
+    }
+
+    /// Returns the outcomes of `sends` up to the first that found `temporary` closed by its idle timeout or by an
+    /// administrator. The sends from that one on were not stored.
+    async fn send_until_closed(
+        &self,
+        sender: &Name,
+        temporary: &InternalProducer,
+        sends: &[OutgoingMessage],
+    ) -> Result<Outcomes, RequestError> {
+        let producer = self.opened(temporary).await?;
         let registration = || self.state().inbox_of(self.namespace(), sender);
         let opened_for = registration();
         let mut outcomes = self.send_runs((producer, Sequence(1), Sequence(0)), sends).await?;
-        let is_registered = &**sender == ANONYMOUS || (opened_for.is_some() && registration() == opened_for);
-        // If the sender still exists, the producer has reached its idle timeout while the sends were on their way.
-        let failure =
-            if is_registered { RequestError::Busy } else { RequestError::Rejected(ErrorCode::RegistrationEnded) };
         let closed = Err(RequestError::Producer(SendFailure::ProducerClosed));
-        outcomes.iter_mut().filter(|outcome| **outcome == closed).for_each(|outcome| *outcome = Err(failure.clone()));
+        outcomes.truncate(outcomes.iter().take_while(|outcome| **outcome != closed).count());
+        let is_registered = &**sender == ANONYMOUS || (opened_for.is_some() && registration() == opened_for);
+        if !is_registered {
+            outcomes.resize(sends.len(), Err(RequestError::Rejected(ErrorCode::RegistrationEnded)));
+        }
         Ok(outcomes)
     }
 
