@@ -43,7 +43,7 @@ fn add(plan: &mut Plan, rng: &mut SeededRng, focus: Feature) {
     let protocols: &[Protocol] = match focus {
         Wills | LastValues | Groups => &[Protocol::Mqtt3, Protocol::Mqtt5],
         Workers | Feature::Amqp => &[Protocol::Library],
-        _ => &[Protocol::Library, Protocol::Library, Protocol::Library, Protocol::Http],
+        _ => &[Protocol::Library, Protocol::Library, Protocol::Http],
     };
     plan.protocols.insert(pick(rng, protocols));
 }
