@@ -1,5 +1,6 @@
 //! `restante binding`: manages the bindings of exchanges.
 
+use restante_client::ObjectOwner;
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
@@ -17,7 +18,10 @@ use crate::common::values;
 
 /// Manage the bindings by which exchanges route messages.
 ///
-/// A binding acts with the permissions of the user who has added it, and is suspended while that user lacks one.
+/// Every user who adds a binding becomes one of its owners. It is suspended while none of them has the permissions for it.
+///
+/// If its queue is full, publishers wait only if an owner may manage the exchange. Otherwise, or with `--argument
+/// x-when-full=skip`, the queue misses the message.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -147,10 +151,11 @@ pub fn table(bindings: &[json::Binding]) -> String {
         return "no bindings; add one with `restante binding add`\n".to_owned();
     }
     let row = |it: &json::Binding| {
-        let owner = format!("{}{}", it.owner.as_deref().unwrap_or("-"), if it.suspended { " (suspended)" } else { "" });
+        let owners = Some(ObjectOwner::list(&it.owners)).filter(|list| !list.is_empty()).or_else(|| it.owner.clone());
+        let owner = format!("{}{}", owners.as_deref().unwrap_or("-"), if it.suspended { " (suspended)" } else { "" });
         let target = format!("{} {}", it.target_type, it.target);
         [it.source.clone(), target, format!("{:?}", it.key), arguments_text(&it.arguments), owner]
     };
-    let columns = ["EXCHANGE", "BOUND TO", "KEY", "ARGUMENTS", "OWNER"].map(|title| (title, Align::Left));
+    let columns = ["EXCHANGE", "BOUND TO", "KEY", "ARGUMENTS", "OWNERS"].map(|title| (title, Align::Left));
     render(columns, &Vec::from_iter(bindings.iter().map(row)))
 }

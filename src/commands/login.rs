@@ -3,6 +3,7 @@
 use clap::Args;
 use restante_broker::hash_token;
 use restante_client::{AuthFailure, Client, Credentials, Error, ErrorCode, Identity, Secret, Timestamp};
+use restante_proto::security::auth::LOGIN_TOKEN_DESCRIPTION;
 use serde_json::json;
 
 use crate::commands::context::no_context;
@@ -12,9 +13,6 @@ use crate::common::contexts::{Context, Contexts};
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::output::{Output, counted, print_stderr};
 use crate::common::secrets;
-
-/// Marks the tokens that a login has created.
-const TOKEN_DESCRIPTION: &str = "restante login";
 
 /// Log in with a password or a token, and store a token in a context.
 ///
@@ -101,7 +99,7 @@ impl Login {
             let identity = identify(&client).await?;
             let expires_at = self.expires.instant();
             let user = identity.user.as_deref().unwrap_or_default();
-            let token = client.access().create_token(user, TOKEN_DESCRIPTION, expires_at).await?;
+            let token = client.access().create_token(user, LOGIN_TOKEN_DESCRIPTION, expires_at).await?;
             Ok((identity, token.secret, expires_at))
         };
         let created = created.await;
@@ -162,7 +160,7 @@ async fn revoke(mut connection: Connection, token: &Secret) -> Result<(), Failur
 pub async fn end_other_logins(client: &Client, connection: &Connection, user: &str) -> Result<(), Failure> {
     let own = connection.security.token.as_ref().map(Token::read).transpose()?.map(|token| hash_token(&token).id());
     let others = client.access().tokens(Some(user)).await?.into_iter().filter(|token| Some(token.id) != own);
-    let (logins, kept): (Vec<_>, Vec<_>) = others.partition(|token| token.description == TOKEN_DESCRIPTION);
+    let (logins, kept): (Vec<_>, Vec<_>) = others.partition(|token| token.description == LOGIN_TOKEN_DESCRIPTION);
     for token in &logins {
         match client.access().revoke_token(token.id).await {
             Ok(()) | Err(Error::Rejected(ErrorCode::NotFound { .. })) => {}

@@ -38,8 +38,8 @@ pub struct Namespace {
 enum Command {
     /// Create a namespace
     Create(Change),
-    /// Change the quotas that are given. They apply at once
-    #[command(group(ArgGroup::new("quotas").args(["max_bytes", "max_connections", "max_rate"]).required(true).multiple(true)))]
+    /// Change the quotas and settings that are given. They apply at once
+    #[command(group(ArgGroup::new("quotas").args(["max_bytes", "max_connections", "max_rate", "cross_topics"]).required(true).multiple(true)))]
     Set(Change),
     /// List the namespaces with their usage
     List,
@@ -70,6 +70,10 @@ struct Change {
     /// Maximum messages per second through each server, or `none`. Faster producers are slowed down
     #[arg(long, value_name = "N", value_parser = settings::number_or_none::<u64>)]
     max_rate: Option<Optional<u64>>,
+    /// Whether its topics and the bindings of the exchange amq.topic get each other's messages [initially: true, but false in a
+    /// namespace from before 0.4]
+    #[arg(long, value_name = "BOOL")]
+    cross_topics: Option<bool>,
 }
 
 impl Change {
@@ -80,6 +84,12 @@ impl Change {
             self.max_rate.map(|max| NamespaceQuota::MessagesPerSecond(max.0)),
         ];
         quotas.into_iter().flatten().collect()
+    }
+
+    async fn set_crossing(&self, access: &Access) -> Result<(), Failure> {
+        let Some(enabled) = self.cross_topics else { return Ok(()) };
+        let set = access.set_topic_crossing(&self.name, enabled).await;
+        set.context(format_args!("cannot set --cross-topics for namespace {}", self.name))
     }
 }
 
@@ -117,16 +127,20 @@ impl Namespace {
             }
             Command::Create(change @ Change { name, .. }) => {
                 access.create_namespace(name, &change.quotas()).await.context(cannot("create", name))?;
+                change.set_crossing(access).await?;
                 ("created namespace", name)
             }
             Command::Set(change @ Change { name, .. }) => {
                 access.set_quotas(name, &change.quotas()).await.context(cannot("change", name))?;
+                change.set_crossing(access).await?;
                 ("changed namespace", name)
             }
             Command::Show { name } => ("namespace", name),
         };
         let namespace = access.namespace(name).await.context(cannot("read", name))?;
-        let lines: Vec<_> = LABELS.into_iter().zip(cells(&namespace)).collect();
+        let crossing = if namespace.crosses_topics { "meets the topics" } else { "is apart from the topics" };
+        let lines: Vec<_> =
+            LABELS.into_iter().zip(cells(&namespace)).chain([("amq.topic", crossing.to_owned())]).collect();
         output.print(&namespace, |_| stats::describe(&format!("{title} {name}"), &lines))
     }
 }

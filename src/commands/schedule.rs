@@ -1,5 +1,6 @@
 //! `restante schedule`: manages recurring messages.
 
+use restante_client::ObjectOwner;
 use std::io::Read as _;
 use std::path::PathBuf;
 
@@ -41,8 +42,8 @@ pub struct Schedule {
 enum Command {
     /// Create a schedule, or replace its definition. Safe to run at every start of an application
     ///
-    /// A schedule that exists stays paused if it is, and keeps its place unless its timing changes. It sends with the
-    /// current permissions of the user who has run this last.
+    /// A schedule that exists stays paused if it is, and keeps its place unless its timing changes. Whoever runs this
+    /// becomes one of its owners. A changed message or destination is sent only for the owners who have stated it since.
     Create(Box<Create>),
     /// List schedules with their next occurrence
     List {
@@ -57,6 +58,8 @@ enum Command {
     Resume(Target),
     /// Send a schedule's message now, even if it is paused or its previous job has not ended
     Run(Target),
+    /// Make a schedule send its current message for you too, so that it goes on if the user who has edited it leaves
+    Adopt(Target),
     /// Delete a schedule. The messages that it has sent stay
     Delete(Target),
 }
@@ -163,6 +166,12 @@ impl Command {
                     format!("schedule {name} has sent its message, with the id {id}")
                 })
             }
+            Self::Adopt(target) => {
+                let info = target.of(client).info().await.context(target.cannot("read"))?;
+                // Those who read it without its message may not change it either.
+                target.of(client).put(info.schedule).await.context(target.cannot("adopt"))?;
+                target.print(client, |info| with_next("adopted", info)).await
+            }
             Self::Delete(target @ Target { name, output }) => {
                 target.of(client).delete().await.context(target.cannot("delete"))?;
                 output.print(&json!({ "action": "deleted", "schedule": name }), |_| format!("deleted schedule {name}"))
@@ -264,7 +273,7 @@ fn with_next(action: &str, ScheduleInfo { name, status, next, .. }: &ScheduleInf
     }
 }
 
-fn show(ScheduleInfo { name, schedule, status, next }: &ScheduleInfo) -> String {
+fn show(ScheduleInfo { name, schedule, status, next, owners }: &ScheduleInfo) -> String {
     let missed = match schedule.missed {
         MissedPolicy::Latest => "send the latest",
         MissedPolicy::All => "send all",
@@ -291,6 +300,7 @@ fn show(ScheduleInfo { name, schedule, status, next }: &ScheduleInfo) -> String 
         schedule.ttl_ms.map(|ttl| ("TTL", exact_duration(ttl))),
         Some(("missed", format!("{missed}, if more than {} late", exact_duration(schedule.missed_after_ms)))),
         Some(("overlap", overlap.to_owned())),
+        Some(("owners", ObjectOwner::list(owners))).filter(|(_, list)| !list.is_empty()),
         Some(("totals", totals)),
         status.last.map(|(at, id)| ("last", format!("{at}, with the id {id}"))),
         status.declared_by.as_ref().map(|release| ("declared", format!("by {release}"))),
@@ -310,7 +320,7 @@ fn list(schedules: &[ScheduleInfo]) -> String {
     if schedules.is_empty() {
         return "no schedules; create one with `restante schedule create`\n".to_owned();
     }
-    let row = |ScheduleInfo { name, schedule, status, next }: &ScheduleInfo| {
+    let row = |ScheduleInfo { name, schedule, status, next, .. }: &ScheduleInfo| {
         let next = match next.first() {
             _ if let Some(release) = &status.omitted_by => format!("paused: omitted by {release}"),
             _ if status.paused => "paused".to_owned(),

@@ -2,8 +2,10 @@
 
 use clap::{Args, Subcommand};
 use restante_broker::generate_password;
-use restante_client::{Client, Credentials, Error, UserInfo};
+use restante_client::{Client, Credentials, Error, ObjectOwner, Ownership, UserInfo};
 use restante_http::json;
+use restante_proto::limits::usage::Resource;
+use restante_proto::security::ownership::ShownObject;
 use restante_proto::{Name, limits};
 use serde_json::json;
 
@@ -11,7 +13,7 @@ use crate::commands::{login, usage};
 use crate::common::confirm::Confirm;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
-use crate::common::output::{Output, counted, joined};
+use crate::common::output::{Output, counted, joined, printable};
 use crate::common::table::{Align, render};
 use crate::common::values::strs;
 use crate::common::{secrets, stats};
@@ -29,7 +31,9 @@ Examples:
   restante user create bob --role app --namespace acme
   restante user grant alice monitor
   restante user password                                    change your own password
-  restante user disable alice")]
+  restante user disable alice
+  restante user objects alice                               what she owns
+  restante user delete alice --hand-over-to billing         keep her subscriptions and schedules")]
 pub struct User {
     #[command(subcommand)]
     command: Command,
@@ -79,18 +83,31 @@ enum Command {
         #[arg(long, requires = "name", conflicts_with_all = ["remove", "password_stdin"])]
         generate: bool,
     },
-    /// Lock a user out, but keep its roles and credentials
+    /// List the subscriptions, bindings, schedules, dead-letter routes, exchanges, queues and topics that a user owns
+    Objects(Target),
+    /// Put another user in a user's place among the owners of all its objects
+    HandOver {
+        #[command(flatten)]
+        target: Target,
+        /// The user who takes them. It must have the permissions that they need
+        #[arg(long, value_name = "USER")]
+        to: Name,
+    },
+    /// Lock a user out at once, but keep its roles and credentials. Names the objects that stop
     Disable(Target),
     /// Let a disabled user back in
     Enable(Target),
     /// Delete a user with its tokens, and end whatever acts for it
     ///
-    /// Its MQTT sessions, producers, consumers, reply inboxes, subscriptions, dead-letter routes, cursors and delayed
-    /// messages end. That includes the subscriptions that it made for queues that others consume. Its clients, queues and
+    /// Its MQTT sessions, producers, consumers, reply inboxes, cursors and delayed messages end. So do the subscriptions,
+    /// bindings, schedules and dead-letter routes that it alone owns, unless they are handed over. Its clients, queues and
     /// topics stay.
     Delete {
         #[command(flatten)]
         target: Target,
+        /// First hand its objects to this user
+        #[arg(long, value_name = "USER")]
+        hand_over_to: Option<Name>,
         #[command(flatten)]
         confirm: Confirm,
     },
@@ -212,13 +229,37 @@ impl User {
             }
             Command::Disable(Target { name }) => {
                 access.set_disabled(name, true).await.context(cannot("disable", name))?;
-                self.report("disabled", name, format!("disabled user {name}"))
+                let owned = objects(client, name)
+                    .await
+                    .context(format_args!("disabled user {name}, but cannot list its objects"))?;
+                let stopped = Vec::from_iter(owned.into_iter().filter(|it| !it.works_without(name)));
+                let text = match stopped.is_empty() {
+                    true => format!("disabled user {name}"),
+                    false => format!(
+                        "disabled user {name}; these stop until it is enabled, or `restante user hand-over {name} --to USER`:{}",
+                        bullets(&stopped)
+                    ),
+                };
+                let stopped = Vec::from_iter(stopped.into_iter().map(ShownObject::from));
+                output.print(&json!({ "action": "disabled", "user": name, "stopped": stopped }), |_| text)
+            }
+            Command::Objects(Target { name }) => {
+                let owned = access.objects(name).await.context(cannot("list the objects of", name))?;
+                let objects = Vec::from_iter(owned.iter().cloned().map(ShownObject::from));
+                output.print(&json!({ "objects": objects }), |_| list_objects(name, &owned))
+            }
+            Command::HandOver { target: Target { name }, to } => {
+                let count = access.hand_over(name, to).await.context(cannot("hand over the objects of", name))?;
+                let value = json!({ "action": "handed_over", "user": name, "to": to, "objects": count });
+                output.print(&value, |_| format!("handed {} of {name} to {to}", counted(count, "object")))
             }
             Command::Enable(Target { name }) => {
                 access.set_disabled(name, false).await.context(cannot("enable", name))?;
                 self.report("enabled", name, format!("enabled user {name}"))
             }
-            Command::Delete { target: Target { name }, confirm } => {
+            Command::Delete { target: Target { name }, hand_over_to, confirm } => {
+                let mut stopped = objects(client, name).await.context(cannot("delete", name))?;
+                stopped.retain(|it| hand_over_to.is_none() && !it.works_without(name));
                 let effect = async {
                     let user = access.user(name).await.context(cannot("delete", name))?;
                     let tokens = access.tokens(Some(name)).await.context(cannot("delete", name))?.len() as u64;
@@ -226,12 +267,27 @@ impl User {
                     let lost: Vec<_> =
                         password.into_iter().chain((tokens > 0).then(|| counted(tokens, "token"))).collect();
                     let revoked = (!lost.is_empty()).then(|| format!("revoke {}", lost.join(" and ")));
-                    let ended = ends_with_user(client, name).await.context(cannot("delete", name))?;
-                    Ok(revoked.into_iter().chain(ended).reduce(|revoked, ended| format!("{revoked}, and {ended}")))
+                    let ended =
+                        ends_with_user(client, name, hand_over_to.is_some()).await.context(cannot("delete", name))?;
+                    let stops = (!stopped.is_empty())
+                        .then(|| format!("stop these, unless you pass --hand-over-to USER:{}", bullets(&stopped)));
+                    Ok(revoked
+                        .into_iter()
+                        .chain(ended)
+                        .chain(stops)
+                        .reduce(|revoked, ended| format!("{revoked}, and {ended}")))
                 };
                 confirm.ask(format!("deleting user {name}"), effect).await?;
+                if let Some(to) = hand_over_to {
+                    access.hand_over(name, to).await.context(cannot("hand over the objects of", name))?;
+                }
                 access.delete_user(name).await.context(cannot("delete", name))?;
-                self.report("deleted", name, format!("deleted user {name}"))
+                let text = match hand_over_to {
+                    Some(to) => format!("deleted user {name}; {to} has its objects"),
+                    None if stopped.is_empty() => format!("deleted user {name}"),
+                    None => format!("deleted user {name}; these have stopped:{}", bullets(&stopped)),
+                };
+                self.report("deleted", name, text)
             }
         }
     }
@@ -252,13 +308,38 @@ async fn end_other_logins(client: &Client, connection: &Connection, name: &Name)
     ended.context(format_args!("changed the password of {name}, but cannot end its other logins"))
 }
 
+/// The objects of the user `name`. A server of release 0.3 cannot list any.
+async fn objects(client: &Client, name: &Name) -> Result<Vec<Ownership>, Error> {
+    client.access().objects(name).await.or_else(|error| if error.needs_upgrade() { Ok(Vec::new()) } else { Err(error) })
+}
+
+/// One indented line for each object.
+fn bullets(objects: &[Ownership]) -> String {
+    objects.iter().map(|it| format!("\n  {}", printable(&it.object.to_string()))).collect()
+}
+
+fn list_objects(user: &Name, objects: &[Ownership]) -> String {
+    if objects.is_empty() {
+        return format!("user {user} owns nothing");
+    }
+    let row = |it: &Ownership| {
+        let without = if it.works_without(user) { "works" } else { "stops" };
+        [printable(&it.object.to_string()), ObjectOwner::list(&it.owners), without.to_owned()]
+    };
+    let columns = ["OBJECT", "OWNERS", "WITHOUT THE USER"].map(|title| (title, Align::Left));
+    render(columns, &Vec::from_iter(objects.iter().map(row)))
+}
+
 /// Describes what deleting the stored user `name` ends, as in `end 1 session, 2 subscriptions`.
-async fn ends_with_user(client: &Client, name: &Name) -> Result<Option<String>, Failure> {
+async fn ends_with_user(client: &Client, name: &Name, hands_over: bool) -> Result<Option<String>, Failure> {
     let own = client.accounts().await?.into_iter().filter(|account| {
         !account.is_deleted
             && account.user.as_ref().is_some_and(|it| it.name == *name && it.id.is_some() && !it.is_foreign)
     });
     let kinds = own.flat_map(|account| account.usage.kinds).filter(|held| held.kind.ends_with_user());
+    let is_handed_over =
+        |kind| matches!(kind, Resource::Subscriptions | Resource::Schedules | Resource::DeadLetterRoutes);
+    let kinds = kinds.filter(|held| !(hands_over && is_handed_over(held.kind)));
     let ended: Vec<_> = kinds.map(|held| usage::amount(held.count, held.kind)).collect();
     Ok((!ended.is_empty()).then(|| format!("end {}", joined(&ended))))
 }

@@ -1,5 +1,6 @@
 //! The calls of a client that take plain arguments and return plain data, by name.
 
+use restante_proto::security::ownership::ShownObject;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -221,6 +222,8 @@ pub fn start(
         set_password(user: String, password: Option<String>) =>
             client.access().set_password(&user, password.as_deref()).await?,
         delete_user(name: String) => client.access().delete_user(&name).await?,
+        objects(user: String) => Data(Vec::from_iter(client.access().objects(&user).await?.into_iter().map(ShownObject::from))),
+        hand_over(from: String, to: String) => client.access().hand_over(&from, &to).await?,
 
         roles() => Data(client.access().roles().await?),
         role(name: String) => Data(client.access().role(&name).await?),
@@ -247,6 +250,7 @@ pub fn start(
         create_namespace(name: String, quotas: Arg<Vec<NamespaceQuota>>) =>
             client.access().create_namespace(&name, &quotas.0).await?,
         set_quotas(name: String, quotas: Arg<Vec<NamespaceQuota>>) => client.access().set_quotas(&name, &quotas.0).await?,
+        set_topic_crossing(name: String, enabled: bool) => client.access().set_topic_crossing(&name, enabled).await?,
         delete_namespace(name: String, with_contents: bool) => match with_contents {
             true => client.access().delete_namespace_with_contents(&name).await?,
             false => client.access().delete_namespace(&name).await?,
@@ -353,6 +357,7 @@ fn queue_setting(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Option<QueueS
         Kind::Overflow(new) => new(value.extract::<Arg<Overflow>>()?.0),
         Kind::Switch(new) => new(value.extract()?),
         Kind::Rate(new) => new(optional(value, rate_limit)?),
+        Kind::Task(new) => new(optional(value, |task| Ok(Name::new(task.extract()?).map_err(Failure::from)?))?),
     }))
 }
 

@@ -366,3 +366,27 @@ def test_task_that_waits_without_a_timeout_is_warned_of_once(
             assert outer.enqueue(timeout).result() == 11
             assert caplog.text.count("without a timeout") == warnings
     assert f"task {name} waits" in caplog.text
+
+
+@dataclass
+class Reading:
+    celsius: float
+
+
+def test_default_task_gets_the_payload_and_the_topic_of_a_plain_message(client: Client, name: str) -> None:
+    tasks = Tasks(client)
+    tasks.queue(name, default_task="store")
+    stored: list[tuple[Reading, str | None]] = []
+
+    @tasks.task(queue=name, name="store")
+    def store(reading: Reading, topic: str | None) -> None:
+        stored.append((reading, topic))
+
+    queue = client.queue(name)
+    queue.create(default_task="store")
+    queue.subscribe(f"{name}.>")
+    for payload in ["not JSON", '{"celsius": 21.5}']:
+        client.topic(f"{name}.7").publish(payload)
+    tasks.work(max_jobs=1)
+    eventually(lambda: client.queue(f"{name}.dlq").peek())
+    assert stored == [(Reading(21.5), f"{name}.7")]

@@ -142,6 +142,19 @@ test("a task pauses its queue", async (t) => {
   assert.equal(await job.result(), 1);
 });
 
+test("the default task gets the payload and the topic of a plain message", async (t) => {
+  const client = cluster.connect(t);
+  const tasks = new Tasks(client, { queues: { readings: { defaultTask: "store" } } });
+  const stored: unknown[] = [];
+  const store = ({ payload, topic }: { payload: Uint8Array; topic?: string }) => void stored.push([[...payload], topic]);
+  tasks.task("store", store, { queue: "readings" });
+  await tasks.worker().start();
+  await client.queue("readings").subscribe("readings.>");
+  await client.send({ topic: "readings.7" }, new Uint8Array([255, 1]));
+  await until(() => stored.length > 0);
+  assert.deepEqual(stored, [[[255, 1], "readings.7"]]);
+});
+
 test("below feature level 3, only the new features fail", async (t) => {
   const client = previous.connect(t);
   const tasks = new Tasks(client);

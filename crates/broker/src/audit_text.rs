@@ -1,11 +1,130 @@
 //! The target of audit events, and how they describe changes.
 
+use restante_proto::job::declaration::ReleaseChange;
+use restante_proto::job::search::JobAction;
+use restante_proto::messaging::internal::is_reply_name;
+use restante_proto::request::command::Command;
+use restante_proto::request::operation::{MembershipChange, Operation};
+use restante_proto::routing::{ConnectionId, RoutingChange, is_reply_queue};
+use restante_proto::security::ownership::SharedObject;
 use std::fmt::Display;
 
 use restante_proto::security::access::{AccessChange, ListChange, NamespaceQuota, TokenKind};
 
 /// The `tracing` target of audit events.
 pub const AUDIT_TARGET: &str = "audit";
+
+/// Describes a command if it is an administrative change, or destroys or stops work. The description has neither secrets nor
+/// message contents.
+///
+/// The gate records whatever this describes. The matches are exhaustive on purpose: a new operation does not compile until it
+/// is either described or listed as what applications do at every start or for every message.
+pub(crate) fn describe_administration(command: &Command<'_>) -> Option<String> {
+    let Command::Operate { operation, .. } = command else { return None };
+    Some(match operation {
+        Operation::Access(change) => describe(change),
+        Operation::Membership(change) => describe_membership(change),
+        Operation::Routing { connection, change } => describe_routing(*connection, change)?,
+        Operation::Resume => "resume the cluster".to_owned(),
+        Operation::UpdateQuotas(changes) => {
+            let values = changes.iter().map(|change| format!(" {}={}", change.flag(), change.flag_value()));
+            format!("set the quotas:{}", values.collect::<String>())
+        }
+        Operation::DeleteObjects { user, resource, key, .. } => {
+            let owner = user.as_ref().map_or("the namespace".to_owned(), |user| format!("user {}", user.name));
+            format!("delete {} {} of {owner}", if key.is_some() { "one of the" } else { "all" }, resource.name())
+        }
+        Operation::Purge(address) => format!("purge {address}"),
+        Operation::UpdateQueue { queue, settings } => format!("update queue {queue}: {settings:?}"),
+        Operation::PauseQueue { queue, duration_ms } => format!("pause queue {queue} for {duration_ms} ms"),
+        Operation::DeleteQueue { queue } => format!("delete queue {queue}"),
+        Operation::DeleteMessage { queue, offset, .. } => format!("delete message {} of queue {queue}", offset.0),
+        Operation::Redrive { queue, to: Some(to), .. } => format!("redrive queue {queue} to queue {to}"),
+        Operation::Redrive { queue, to: None, .. } => format!("redrive queue {queue}"),
+        Operation::CancelJob { queue, job } => format!("cancel job {job} of queue {queue}"),
+        Operation::RunNow { queue, job: Some(job) } => format!("run job {job} of queue {queue} now"),
+        Operation::RunNow { queue, job: None } => format!("run the retrying jobs of queue {queue} now"),
+        Operation::ChangeJobs(change) if change.jobs.is_empty() => return None,
+        Operation::ChangeJobs(change) => {
+            let action = match change.action {
+                JobAction::Cancel => "cancel",
+                JobAction::Delete => "delete",
+                JobAction::Retry => "retry",
+                JobAction::RunNow => "run",
+            };
+            format!("{action} up to {} jobs of queue {}", change.jobs.len(), change.queue)
+        }
+        Operation::CancelScheduled { to, id: Some(id) } => format!("cancel delayed message {id} for {to}"),
+        Operation::CancelScheduled { to, id: None } => format!("cancel all delayed messages for {to}"),
+        Operation::Unsubscribe { subscriber, filter } => format!("unsubscribe {subscriber} from {filter}"),
+        Operation::DeleteTopic { topic } => format!("delete topic {topic}"),
+        Operation::SetRetention { topic, retention: None } => format!("delete the retained messages of topic {topic}"),
+        Operation::SetRetention { topic, retention: Some(it) } => format!("set the retention of topic {topic}: {it:?}"),
+        Operation::DeleteLastValues { filter } => format!("delete the last values of {filter}"),
+        Operation::MoveCursor { topic, name, to } => format!("move cursor {name} of topic {topic} to {to:?}"),
+        Operation::DeleteCursor { topic, name } => format!("delete cursor {name} of topic {topic}"),
+        Operation::SetInbox { client, settings } => format!("update the inbox of {client}: {settings:?}"),
+        Operation::UpdateInboxRetry { client, settings } => format!("update the inbox of {client}: {settings:?}"),
+        Operation::Deregister { name, .. } if is_reply_name(name) => return None,
+        Operation::Deregister { name, .. } => format!("deregister client {name}"),
+        Operation::EndSession { client } => format!("end the session of {client}"),
+        Operation::PutSchedule { name, schedule } => format!("set schedule {name} for {}", schedule.to),
+        Operation::PauseSchedule { name, paused: true } => format!("pause schedule {name}"),
+        Operation::PauseSchedule { name, paused: false } => format!("resume schedule {name}"),
+        Operation::RunSchedule { name } => format!("run schedule {name}"),
+        Operation::DeleteSchedule { name } => format!("delete schedule {name}"),
+        Operation::ChangeRelease { release, change } => match **change {
+            ReleaseChange::Activate => format!("activate release {release}"),
+            ReleaseChange::Delete => format!("delete release {release}"),
+            ReleaseChange::Queue { .. } | ReleaseChange::Schedule { .. } | ReleaseChange::Finish { .. } => return None,
+        },
+        Operation::AnnounceRelease(_)
+        | Operation::AssignServer { .. }
+        | Operation::CloseProducer { .. }
+        | Operation::CommitCursor { .. }
+        | Operation::CreateQueue { .. }
+        | Operation::CreateTopic { .. }
+        | Operation::NackInbox { .. }
+        | Operation::OpenProducer { .. }
+        | Operation::ReadClock
+        | Operation::Register { .. }
+        | Operation::Subscribe { .. }
+        | Operation::TakeDigest => return None,
+    })
+}
+
+fn describe_membership(change: &MembershipChange) -> String {
+    match change {
+        MembershipChange::AddServer { server, address } => format!("add server {server} at {address}"),
+        MembershipChange::RemoveServer { server, force: false } => format!("remove server {server}"),
+        MembershipChange::RemoveServer { server, force: true } => format!("remove server {server} by force"),
+        MembershipChange::SetDrained { server, drained: true } => format!("drain server {server}"),
+        MembershipChange::SetDrained { server, drained: false } => format!("undrain server {server}"),
+        MembershipChange::SetVoters(count) => format!("set the number of voters to {count}"),
+    }
+}
+
+/// `connection` is the caller's own, if it has one.
+fn describe_routing(connection: Option<ConnectionId>, change: &RoutingChange) -> Option<String> {
+    Some(match change {
+        RoutingChange::PurgeQueue(name) | RoutingChange::DeleteQueue { name, .. } if is_reply_queue(name) => {
+            return None;
+        }
+        RoutingChange::PurgeQueue(name) => format!("purge queue {name}"),
+        RoutingChange::DeleteQueue { name, .. } => format!("delete queue {name}"),
+        RoutingChange::DeleteExchange { name, .. } => format!("delete exchange {name}"),
+        RoutingChange::OverrideArguments { name, .. } => format!("override the arguments of queue {name}"),
+        RoutingChange::Unbind(binding) => format!("delete the {}", SharedObject::Binding(binding.clone())),
+        RoutingChange::CloseConnection(id) if connection != Some(*id) => format!("close AMQP connection {id}"),
+        RoutingChange::Bind(_)
+        | RoutingChange::CancelConsumer(_)
+        | RoutingChange::CloseConnection(_)
+        | RoutingChange::DeclareExchange { .. }
+        | RoutingChange::DeclareQueue { .. }
+        | RoutingChange::OpenConnection { .. }
+        | RoutingChange::TouchQueue(_) => return None,
+    })
+}
 
 /// Describes a change for the audit log, without the hashes in it.
 pub(crate) fn describe(change: &AccessChange) -> String {
@@ -46,6 +165,10 @@ pub(crate) fn describe(change: &AccessChange) -> String {
             TokenKind::Session(_) => format!("create session {}", hash.id()),
             TokenKind::Ticket(_) => format!("create ticket {}", hash.id()),
         },
+        AccessChange::SetTopicCrossing { namespace, enabled } => {
+            format!("update namespace {namespace}: crosses_topics={enabled}")
+        }
+        AccessChange::HandOver { from, to, objects } => format!("hand {} from user {from} to user {to}", list(objects)),
         AccessChange::InstallAdminToken { hash } => format!("install admin token {}", hash.id()),
     }
 }

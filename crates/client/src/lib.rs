@@ -68,6 +68,7 @@ pub use restante_proto::security::access::{
     Identity, NamespaceInfo, NamespaceQuota, NamespaceQuotas, RoleInfo, TokenInfo, UserInfo,
 };
 pub use restante_proto::security::auth::{AuthFailure, Secret, TokenId};
+pub use restante_proto::security::ownership::{ObjectOwner, Ownership, SharedObject};
 pub use restante_proto::security::permission::Permission;
 pub use restante_proto::wire::client::{
     ClientInfo, DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, SendFailure, ServerInfo, Status, StatusDetail,

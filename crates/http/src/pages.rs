@@ -66,6 +66,7 @@ const CONSOLE_FILES: &[(&str, &str, &[u8])] = &[
     console!("parts/listing.js", JAVASCRIPT),
     console!("parts/messages.js", JAVASCRIPT),
     console!("parts/routing.js", JAVASCRIPT),
+    console!("parts/owners.js", JAVASCRIPT),
     console!("parts/search.js", JAVASCRIPT),
     console!("parts/send.js", JAVASCRIPT),
     console!("parts/subscriptions.js", JAVASCRIPT),

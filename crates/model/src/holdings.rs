@@ -128,7 +128,7 @@ impl Model {
 
     pub(crate) fn destination_bytes(&self, id: Id) -> u64 {
         let of = &self.destinations[&id];
-        let copies = || of.messages.values().chain(self.letters_of(id).map(|(_, letter)| &letter.stored));
+        let copies = || of.messages.values().chain(self.held_letters(id));
         let routes = copies().flat_map(|stored| &stored.history.rerouted).filter(|_| of.role == Role::Queue);
         let errors: u64 = copies().map(|stored| stored.error_bytes()).chain(routes.map(|it| it.bytes() as u64)).sum();
         let attempts = copies().filter(|_| of.role == Role::Queue).flat_map(|stored| &stored.attempts);

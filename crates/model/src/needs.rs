@@ -38,6 +38,8 @@ pub enum Need {
     Jobs(Name),
     /// Any permission on a queue or an exchange.
     Any(Kind, Name),
+    /// `send` or `publish` on anything.
+    AnyDestination,
     /// A permission on all clients, all queues or all exchanges.
     OnAll(Action, Kind),
     /// The right to send under this name.
@@ -119,6 +121,7 @@ pub fn command(command: &Command<'_>, content: &Bytes) -> Vec<Need> {
         | Command::ReassignClients { .. }
         | Command::DeclareFeatureLevel { .. }
         | Command::DeclareZone { .. }
+        | Command::DeclareKey(_)
         | Command::RaiseFeatureLevel { .. }
         | Command::ActAs(_)
         | Command::AdvanceSchedule(_)
@@ -369,10 +372,17 @@ fn routing_change(connection: Option<ConnectionId>, change: &RoutingChange) -> V
             [on(Manage, Exchange, name)].into_iter().chain(onward.flatten()).collect()
         }
         DeleteExchange { name, .. } => vec![on(Manage, Exchange, name)],
+        Bind(binding) if binding.when_full() == Ok(Some(WhenFull::Reject)) => {
+            [bind(&binding.source, &binding.target), vec![on(Manage, Exchange, &binding.source)]].concat()
+        }
         Bind(binding) | Unbind(binding) => bind(&binding.source, &binding.target),
         DeclareQueue { name, declaration } => {
             let is_plain = declaration.exclusive && !declaration.arguments.contains_key("x-dead-letter-exchange");
-            if is_reply(name) && is_plain { vec![] } else { queue_arguments(name, &declaration.arguments) }
+            if is_reply(name) && is_plain {
+                vec![Need::AnyDestination]
+            } else {
+                queue_arguments(name, &declaration.arguments)
+            }
         }
         OverrideArguments { name, overrides } => queue_arguments(name, overrides),
         TouchQueue(name) | PurgeQueue(name) | DeleteQueue { name, .. } if is_reply(name) => vec![],
@@ -386,7 +396,8 @@ fn access_change(change: &AccessChange) -> Need {
     match change {
         CreateUser { .. } | UpdateUser { .. } | DeleteUser { .. } => Need::Admin,
         CreateRole { .. } | UpdateRole { .. } | DeleteRole { .. } => Need::Admin,
-        ImportUser { .. } | ImportPassword { .. } => Need::Admin,
+        ImportUser { .. } | ImportPassword { .. } | HandOver { .. } => Need::Admin,
+        SetTopicCrossing { .. } => Need::ClusterAdmin,
         RevokeToken { token } => Need::Token(*token),
         CreateNamespace { .. } | UpdateNamespace { .. } | DeleteNamespace { .. } => Need::ClusterAdmin,
         SetPasswordHash { .. } | AddToken { .. } | InstallAdminToken { .. } => Need::Server,
@@ -435,7 +446,7 @@ pub fn query(query: &Query) -> Vec<Need> {
         },
         Query::Access(query) => match query {
             AccessQuery::Users { .. } | AccessQuery::Roles { .. } | AccessQuery::Role(_) => vec![Need::Admin],
-            AccessQuery::HasPasswordHash { .. } => vec![Need::Admin],
+            AccessQuery::HasPasswordHash { .. } | AccessQuery::Objects { .. } => vec![Need::Admin],
             AccessQuery::User(user) => vec![Need::User(user.clone())],
             AccessQuery::Tokens { user, .. } | AccessQuery::Check { user, .. } => {
                 user.iter().cloned().map(Need::User).collect()

@@ -245,6 +245,13 @@ impl Model {
         self.is_admin(actor) || self.rules(actor, None).any(|rule| rule.includes(wanted))
     }
 
+    fn has_destination(&self, actor: &Actor) -> bool {
+        self.is_admin(actor)
+            || self
+                .rules(actor, None)
+                .any(|rule| !rule.words.deny && matches!(rule.action, Action::Send | Action::Publish))
+    }
+
     /// Whether the actor has `action` on a name, or on a whole topic filter.
     pub fn permits(&self, actor: &Actor, action: Action, kind: Kind, name: &str) -> bool {
         self.permits_in(actor, None, action, kind, name)
@@ -378,6 +385,7 @@ impl Model {
                 [Action::Send, Action::Consume].into_iter().any(|it| self.permits(actor, it, Kind::Queue, queue))
             }
             Need::Any(kind, name) => Action::ALL.into_iter().any(|it| self.permits(actor, it, *kind, name)),
+            Need::AnyDestination => self.has_destination(actor),
             Need::SubscribeWithin(filter) => self.may_subscribe_within(actor, session, filter),
             &Need::OnAll(action, kind) => self.has_rule(actor, &Rule::plain(action, kind, "", true)),
             Need::Sender(name) => self.may_send_as(actor, name),
@@ -484,6 +492,7 @@ impl Model {
     pub fn is_visible(&self, actor: &Actor, destination: &Destination) -> bool {
         destination.namespace == actor.namespace
             && !matches!(destination.role, Role::ReplyInbox | Role::Anonymous)
+            && !(destination.role == Role::Queue && restante_proto::routing::is_reply_queue(&destination.name))
             && self.permits(actor, Action::Monitor, destination.kind(), &destination.name)
     }
 
@@ -501,10 +510,6 @@ impl Model {
         claims.is_none_or(|it| self.now.utc < it.expires_at).then_some(actor)
     }
 
-    fn permits_standing(&self, owner: &Owner, action: Action, kind: Kind, name: &str) -> bool {
-        self.standing_actor(owner).is_some_and(|actor| self.permits(actor, action, kind, name))
-    }
-
     /// The policy with which a subscription receives `topic`, or `None` if it is suspended. That of a shared group acts
     /// for any of its members.
     pub fn policy(&self, subscription: &Subscribed, subscriber: &Destination, topic: &str) -> Option<WhenFull> {
@@ -516,13 +521,13 @@ impl Model {
         if owners.is_empty() {
             owners.push((&subscription.by, self.sessions.get(&subscriber.id).map(|_| subscriber.name.as_str())));
         }
-        owners.retain(|(owner, session)| {
-            self.standing_actor(owner)
-                .is_some_and(|it| self.permits_in(it, *session, Action::Subscribe, Kind::Topic, topic))
-        });
-        let may_reject =
-            owners.iter().any(|(owner, _)| self.permits_standing(owner, Action::Manage, Kind::Topic, topic));
-        (!owners.is_empty()).then_some(if may_reject { subscription.when_full } else { WhenFull::Skip })
+        let session = self.sessions.get(&subscriber.id).map(|_| subscriber.name.as_str());
+        let first = owners.into_iter().filter_map(|(owner, session)| Some((self.standing_actor(owner)?, session)));
+        let others = subscription.co_owners.iter().filter(|it| self.is_current(it)).map(|it| (it, session));
+        let mut actors = Vec::from_iter(first.chain(others));
+        actors.retain(|(actor, session)| self.permits_in(actor, *session, Action::Subscribe, Kind::Topic, topic));
+        let may_reject = actors.iter().any(|(actor, _)| self.permits(actor, Action::Manage, Kind::Topic, topic));
+        (!actors.is_empty()).then_some(if may_reject { subscription.when_full } else { WhenFull::Skip })
     }
 
     /// Whether a subscription's owner may no longer read `filter`. For a session, that means none of its topics.
@@ -534,12 +539,28 @@ impl Model {
         self.policy(subscription, subscriber, filter).is_none() && !reads_a_part
     }
 
-    /// Whether the user who chose a dead-letter queue may no longer move messages there.
-    pub fn is_route_suspended(&self, of: &Destination) -> bool {
-        of.routed_by.as_ref().zip(of.retry().dead_letter_queue.as_ref()).is_some_and(|(by, to)| {
-            !self.permits_standing(by, Action::Consume, of.kind(), &of.name)
-                || !self.permits_standing(by, Action::Send, Kind::Queue, to)
+    /// Whether the actor may move the dead letters of a destination to the queue that was chosen for them.
+    pub(crate) fn may_use_dead_letter_queue(&self, actor: &Actor, of: &Destination) -> bool {
+        of.retry().dead_letter_queue.iter().all(|to| {
+            self.permits(actor, Action::Consume, of.kind(), &of.name)
+                && self.permits(actor, Action::Send, Kind::Queue, to)
         })
+    }
+
+    /// Whether none of the users who chose a dead-letter queue may still move messages there.
+    pub fn is_route_suspended(&self, of: &Destination) -> bool {
+        of.routed_by.as_ref().filter(|_| of.retry().dead_letter_queue.is_some()).is_some_and(|by| {
+            !self.acting_for((by, &of.route_co_owners, &[])).iter().any(|it| self.may_use_dead_letter_queue(it, of))
+        })
+    }
+
+    /// Checks that the queue `name` is not an exclusive one of another user, unless the actor is an administrator.
+    pub(crate) fn check_exclusive_user(&self, actor: &Actor, name: &str) -> Result<(), ErrorCode> {
+        let Ok(of) = self.queue(actor.namespace, name) else { return Ok(()) };
+        let is_exclusive = of.queue.amqp.as_ref().is_some_and(|it| it.declaration.exclusive);
+        let server = of.queue.exclusive_to().map(|id| self.connections[&id].server.clone());
+        let is_allowed = !is_exclusive || of.account == Owner::of(actor) || self.is_admin(actor);
+        ensure(is_allowed, restante_proto::routing::RoutingError::Locked { server }.into())
     }
 
     /// The name of a destination's dead-letter queue, which may not exist.

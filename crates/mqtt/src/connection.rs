@@ -33,16 +33,22 @@ const TAKEOVER_GRACE: Duration = Duration::from_millis(200);
 const IDLE_DELAY: Duration = Duration::from_secs(1);
 
 /// Serves one MQTT connection until it closes. `prefix` holds the bytes that were already read from it.
+/// `listener` is the index of the listener that has accepted it, or `None` for the main port.
 ///
 /// A failure concerns only this client, so it is logged and not returned.
-pub fn serve(broker: &Broker, prefix: Bytes, connection: Connection) -> impl Future<Output = ()> {
+pub fn serve(
+    broker: &Broker,
+    listener: Option<usize>,
+    prefix: Bytes,
+    connection: Connection,
+) -> impl Future<Output = ()> {
     // An `async fn` would keep the space of its arguments for as long as the connection lasts.
     let Connection { reader, writer, peer, tls } = connection;
     let mut input = Input::new(reader, &prefix);
     let mut output = Output::new(writer);
     async move {
         // Boxed, so that idle connections do not pay for the size of these futures.
-        let last = match Box::pin(accept(broker, &mut input, &peer, tls)).await {
+        let last = match Box::pin(accept(broker, listener, &mut input, &peer, tls)).await {
             Ok(mut accepted) => {
                 let _counted = broker.metrics().mqtt.count_connection();
                 let mut idle = Idle { last_read: runtime::now(), deadline: None };
@@ -121,11 +127,14 @@ fn on_hangup(pipeline: &Pipeline, session: &mut MqttSession, last_read: Instant)
 /// Performs the handshake. Returns what to send to a client that is not accepted.
 async fn accept(
     broker: &Broker,
+    listener: Option<usize>,
     input: &mut Input,
     peer: &str,
     tls: Option<TlsInfo>,
 ) -> Result<Box<Accepted>, BytesMut> {
-    let presented = Presented { certificate: tls.and_then(|tls| tls.certificate), ..Presented::nothing(peer) };
+    let anonymous_user = listener.and_then(|index| broker.settings().listeners.get(index)?.anonymous_user.clone());
+    let presented =
+        Presented { certificate: tls.and_then(|tls| tls.certificate), anonymous_user, ..Presented::nothing(peer) };
     let mut output = Encoder::new(Protocol::V311, &Default::default());
     let mut id = String::new();
     let handshake = handshake::accept(broker, input, (&mut output, &mut id), presented);
@@ -456,7 +465,7 @@ mod tests {
 
     #[test]
     fn future_of_an_idle_connection_is_small() {
-        fn future_bytes<F>(_: impl Fn(&'static Broker, Bytes, Connection) -> F) -> usize {
+        fn future_bytes<F>(_: impl Fn(&'static Broker, Option<usize>, Bytes, Connection) -> F) -> usize {
             size_of::<F>()
         }
         let bytes = future_bytes(serve);

@@ -116,6 +116,8 @@ impl Message {
         let properties = &mut self.properties;
         match name {
             QOS => self.qos = value.parse().ok().and_then(|qos| QoS::from_u8(qos).ok()).unwrap_or(self.qos),
+            // It is for task workers, and is not part of the message.
+            restante_proto::request::command::DEFAULT_TASK => {}
             RETAIN => self.retain = value == "true",
             PAYLOAD_FORMAT => properties.payload_is_utf8 = std::str::from_utf8(&self.payload).is_ok().then_some(true),
             // Only `reply-to` may name an inbox, so that responders on all protocols reply to the same one.

@@ -163,7 +163,10 @@ impl Accepted {
             }
             Protocol::Client => Box::pin(serve_client(broker, reader, writer, peer, tls)).await?,
             // Peers are admitted beyond the connection limit, so that client load cannot break the quorum.
-            Protocol::Peer if self.permit.admit_peer() => Box::pin(broker.serve_peer(reader, writer)).await?,
+            Protocol::Peer if self.permit.admit_peer() => {
+                let key = tls.and_then(|tls| tls.certificate).map(|certificate| certificate.key);
+                Box::pin(broker.serve_peer(reader, writer, key)).await?
+            }
             Protocol::Peer => {}
             // Every MQTT client reconnects after a plain close, but some give up on "server unavailable".
             Protocol::Mqtt if over_limit => {}
@@ -201,7 +204,7 @@ impl Accepted {
                     (bytes::Bytes::new(), websocket)
                 };
                 self.permit.mark_mqtt();
-                return Ok(Some(Box::pin(restante_mqtt::serve(broker, prefix, connection))));
+                return Ok(Some(Box::pin(restante_mqtt::serve(broker, self.port.listener(), prefix, connection))));
             }
         }
         Ok(None)

@@ -24,7 +24,13 @@ const CONNECTION: Id = Id(1);
 /// If the session submits a command that the broker would reject as malformed, or writes a malformed frame.
 pub fn amqp(data: &[u8]) {
     let mut output = Encoder::new(FRAME_BYTES_MIN);
-    output.deliver(1, "", 1, false, &Stored { queue: "q", content: data, history: None, counts_deliveries: false });
+    output.deliver(
+        1,
+        "",
+        1,
+        false,
+        &Stored { queue: "q", topic: None, ttl_ms: None, content: data, history: None, counts_deliveries: false },
+    );
     check_frames(&mut output.bytes);
 
     let Some((choice, data)) = data.split_first() else { return };

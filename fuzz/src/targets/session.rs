@@ -452,6 +452,7 @@ impl Run {
             | Command::UpdateSession { .. }
             | Command::DeclareFeatureLevel { .. }
             | Command::DeclareZone { .. }
+            | Command::DeclareKey(_)
             | Command::RaiseFeatureLevel { .. }
             | Command::Tick
             | Command::AdvanceSchedule(_)

@@ -146,6 +146,8 @@ operations! {
     Operate(Op::Access(Change::RevokeToken { .. })) => "revoke token";
     Operate(Op::Access(Change::CreateNamespace { .. })) => "create namespace";
     Operate(Op::Access(Change::UpdateNamespace { .. })) => "update namespace";
+    Operate(Op::Access(Change::SetTopicCrossing { .. })) => "set topic crossing";
+    Operate(Op::Access(Change::HandOver { .. })) => "hand over";
     Operate(Op::Access(Change::DeleteNamespace { .. })) => "delete namespace";
 
     Query { query: Q::Clients { .. }, .. } => "query clients", FILTERED, INFALLIBLE;
@@ -198,6 +200,7 @@ operations! {
     Query { query: Q::Access(Ask::Namespace(_)), .. } => "query namespace", FILTERED;
     Query { query: Q::Access(Ask::Identity), .. } => "query identity", FOR_ANYONE, INFALLIBLE;
     Query { query: Q::Access(Ask::HasPasswordHash { .. }), .. } => "query password hash";
+    Query { query: Q::Access(Ask::Objects { .. }), .. } => "query shared objects", INFALLIBLE;
     Query { query: Q::Access(Ask::Check { .. }), .. } => "query check";
 }
 

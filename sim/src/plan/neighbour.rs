@@ -50,10 +50,7 @@ pub enum Trouble {
 impl Neighbour {
     /// The combinations that block the application because of a known bug. Generated plans omit them by default, and each is
     /// reproduced in `sim/known-failures`.
-    pub const KNOWN_FAILURES: &[Self] = &[
-        Self { shares: Shared::Exchange, trouble: Trouble::Full },
-        Self { shares: Shared::DelayQueue, trouble: Trouble::Full },
-    ];
+    pub const KNOWN_FAILURES: &[Self] = &[];
 
     /// Every combination of what is shared and what is wrong.
     pub fn all() -> impl Iterator<Item = Self> {

@@ -106,6 +106,8 @@ fn highest_policy_becomes_overrides_once() {
         messages: 0,
         consumers: 0,
         waiting_dead_letters: 0,
+        route_owners: Vec::new(),
+        waiting_for: Vec::new(),
     };
     let states = [None, Some(existing(BTreeMap::new())), Some(existing(overrides.clone()))];
     assert_eq!(states.map(|it| apply::queue_steps(name, declaration, overrides, it).unwrap().len()), [2, 1, 0]);

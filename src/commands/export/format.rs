@@ -20,7 +20,7 @@ const IMPORTED_FROM: &str = "imported-from";
 pub enum Line {
     Queue {
         name: Name,
-        settings: QueueSettings,
+        settings: Box<QueueSettings>,
         subscriptions: Vec<Subscription>,
     },
     Topic {

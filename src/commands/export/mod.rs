@@ -128,5 +128,5 @@ async fn describe(client: &Client, source: &Address) -> Result<(Line, Vec<Cursor
     let info = queue.info().await?;
     let subscriptions = queue.subscriptions().await?.into_iter();
     let subscriptions = subscriptions.map(|it| Subscription { topic: it.filter, when_full: it.when_full }).collect();
-    Ok((Line::Queue { name, settings: info.settings, subscriptions }, Vec::new()))
+    Ok((Line::Queue { name, settings: Box::new(info.settings), subscriptions }, Vec::new()))
 }

@@ -1,6 +1,7 @@
 //! The declarations, overrides and bindings of queues that AMQP clients use.
 
 use clap::Args;
+use restante_client::ObjectOwner;
 use restante_client::routing::{BindingTarget, DeclaredQueueInfo, QueueDeclaration, Value};
 use restante_client::{Client, Error, ErrorCode, QueueInfo};
 use restante_http::json;
@@ -127,12 +128,19 @@ fn lines(queue: &json::AmqpQueue) -> Vec<(&'static str, String)> {
         queue.exclusive_to.map(|id| format!("exclusive to connection {id}")),
     ];
     let waiting = queue.waiting_dead_letters;
+    let owners = ObjectOwner::list(&queue.route_owners);
     let lines = [
         Some(("declared", joined(&Vec::from_iter(flags.into_iter().flatten())))),
         Some(("arguments", arguments_text(&queue.arguments))),
         (!queue.overrides.is_empty()).then(|| ("overrides", arguments_text(&queue.overrides))),
+        (!owners.is_empty()).then_some(("route owners", owners)),
         (waiting > 0).then(|| {
-            ("unrouted", format!("{}; a target may be full, or a permission missing", counted(waiting, "dead letter")))
+            let full = Vec::from_iter(queue.waiting_for.iter().map(|(name, count)| format!("{name} ({count})")));
+            let reason = match full.is_empty() {
+                true => "a target may be full, or a permission missing".to_owned(),
+                false => format!("full: {}", joined(&full)),
+            };
+            ("unrouted", format!("{}; {reason}", counted(waiting, "dead letter")))
         }),
     ];
     lines.into_iter().flatten().collect()

@@ -48,6 +48,10 @@ fn flag(declaration: &Declaration) -> Option<Arg> {
         }
         Kind::Switch(new) => flag("BOOL").value_parser(BoolValueParser::new().map(new)),
         Kind::Rate(new) => flag("COUNT/PERIOD").value_parser(settings::rate_or_none.map(move |limit| new(limit.0))),
+        Kind::Task(new) => flag("TASK").value_parser(move |text: &str| match text {
+            "none" => Ok(new(None)),
+            _ => restante_proto::Name::new(text).map(|task| new(Some(task))),
+        }),
     })
 }
 

@@ -94,7 +94,8 @@ fn setting_lines(queue: &QueueInfo) -> Vec<(&'static str, String)> {
         ("results", results.unwrap_or_else(|| "not kept".to_owned())),
         ("senders", visible.to_owned()),
     ];
-    lines.into_iter().chain(declines.map(|text| ("declines", text))).collect()
+    let default_task = queue.settings.default_task.as_ref().map(|task| ("default task", task.to_string()));
+    lines.into_iter().chain(declines.map(|text| ("declines", text))).chain(default_task).collect()
 }
 
 pub fn list(queues: &[QueueInfo]) -> String {

@@ -12,7 +12,8 @@ use crate::common::values;
 /// The name of the setting.
 pub const SETTING: &str = "listener";
 const PATH_KEYS: [&str; 4] = ["tls-cert", "tls-key", "client-ca", "client-crl"];
-const OTHER_KEYS: [&str; 5] = ["address", "protocols", "plaintext", "require-certificate", "certificate-as-user"];
+const OTHER_KEYS: [&str; 6] =
+    ["address", "protocols", "plaintext", "require-certificate", "certificate-as-user", "anonymous-user"];
 
 /// One value of `--listener`.
 #[derive(Debug, Clone)]
@@ -34,6 +35,7 @@ pub struct Listener {
     pub is_plaintext: bool,
     identity: Option<IdentityFiles>,
     pub client_auth: Option<ClientAuth>,
+    anonymous_user: Option<String>,
 }
 
 impl Listener {
@@ -45,6 +47,7 @@ impl Listener {
             is_plaintext: main.is_none(),
             identity: None,
             client_auth: main.and_then(|main| main.client_auth.clone()),
+            anonymous_user: None,
         }
     }
 
@@ -54,7 +57,7 @@ impl Listener {
         let is_port = address.parse::<u16>().is_ok_and(|port| port != 0);
         let address = if is_port { address.clone() } else { values::address(address)? };
         let names = fields.0.get("protocols").map_or("mqtt", String::as_str);
-        let protocols = names.split('+').map(protocol).collect::<Result<_, _>>()?;
+        let protocols: BTreeSet<_> = names.split('+').map(protocol).collect::<Result<_, _>>()?;
         let identity = match (fields.path("tls-cert"), fields.path("tls-key")) {
             (Some(certificate), Some(key)) => Some(IdentityFiles { certificate, key }),
             (None, None) => None,
@@ -65,7 +68,16 @@ impl Listener {
         if is_plaintext && (identity.is_some() || client_auth.is_some()) {
             return Err("plaintext excludes tls-cert and client-ca".to_owned());
         }
-        Ok(Self { address, protocols, is_plaintext, identity, client_auth })
+        let anonymous_user = fields.0.get("anonymous-user").cloned();
+        let serves_mqtt = protocols.contains(&ClientProtocol::Mqtt) || protocols.contains(&ClientProtocol::WebSocket);
+        match anonymous_user.as_deref() {
+            Some("") => return Err("anonymous-user needs the name of a user, as in anonymous-user=guest".to_owned()),
+            Some(_) if !serves_mqtt => {
+                return Err("anonymous-user admits only MQTT clients; add mqtt or websocket to protocols".to_owned());
+            }
+            _ => {}
+        }
+        Ok(Self { address, protocols, is_plaintext, identity, client_auth, anonymous_user })
     }
 
     /// Returns the address and the protocols, on a server whose main address is `listen`.
@@ -74,7 +86,7 @@ impl Listener {
             Some((host, _)) if !self.address.contains(':') => format!("{host}:{}", self.address),
             _ => self.address.clone(),
         };
-        ListenerSettings { address, protocols: self.protocols.clone() }
+        ListenerSettings { address, protocols: self.protocols.clone(), anonymous_user: self.anonymous_user.clone() }
     }
 
     /// Returns the TLS files, or `None` for plain text. The certificate defaults to that of the main port.

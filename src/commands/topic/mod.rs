@@ -2,6 +2,7 @@
 
 pub mod read;
 
+use restante_client::ObjectOwner;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -375,10 +376,15 @@ pub fn print_subscriptions(subscriptions: &[Subscription], output: Output) -> Re
             return "no subscriptions".to_owned();
         }
         let row = |row: &Subscription| {
-            let state = if row.suspended { " (suspended: its user lost the permission to subscribe)" } else { "" };
-            [row.subscriber.to_string(), row.filter.to_string(), format!("{}{state}", row.when_full.name())]
+            let state = if row.suspended { " (suspended: no owner may subscribe)" } else { "" };
+            [
+                row.subscriber.to_string(),
+                row.filter.to_string(),
+                format!("{}{state}", row.when_full.name()),
+                ObjectOwner::list(&row.owners),
+            ]
         };
-        let columns = ["SUBSCRIBER", "TOPIC", "WHEN FULL"].map(|title| (title, Align::Left));
+        let columns = ["SUBSCRIBER", "TOPIC", "WHEN FULL", "OWNERS"].map(|title| (title, Align::Left));
         render(columns, &subscriptions.iter().map(row).collect::<Vec<_>>())
     })
 }

@@ -200,6 +200,8 @@ class QueueOptions(RetryOptions, total=False):
     """The most jobs with the same `group` that are leased at once, across all workers. Default: no limit."""
     private_jobs: bool
     """Whether a user who may only send sees just its own jobs. Default: `True`, but not in a queue from release 0.2."""
+    default_task: str | None
+    """The task that workers call with the payload and the topic of a message that names no task. Default: none."""
 
 
 class RetentionOptions(TypedDict, total=False):
@@ -354,6 +356,28 @@ def _last_run(index: int) -> Any:
 
 
 @dataclass(frozen=True, slots=True)
+class ObjectOwner:
+    """One owner of a subscription, a schedule or another shared object."""
+
+    user: str | None
+    """`None` for the namespace itself, which owns what was made without authentication."""
+    is_active: bool
+    """Whether the object can act for this owner now. It works while it can for any."""
+
+
+@dataclass(frozen=True, slots=True)
+class SharedObject:
+    """Something that a user owns, and that others may depend on."""
+
+    kind: str
+    """Such as `subscription`, `binding`, `schedule` or `queue`."""
+    description: str
+    owners: list[ObjectOwner]
+    ends_with_owners: bool
+    """Whether it is deleted with its last owner."""
+
+
+@dataclass(frozen=True, slots=True)
 class ScheduleInfo:
     """A schedule: the arguments of `Schedule.put`, and what it has done so far."""
 
@@ -373,6 +397,7 @@ class ScheduleInfo:
     paused: Annotated[bool, _status("paused")]
     next: list[datetime]
     """The next occurrences, in UTC. Empty if it is paused."""
+    owners: list[ObjectOwner]
     last_at: Annotated[datetime | None, _last_run(0)]
     """The occurrence for which it last sent a message."""
     last_id: Annotated[int | None, _last_run(1)]
@@ -569,6 +594,7 @@ class QueueSettings:
     decline_timeout: timedelta | None
     group_concurrency_limit: int | None
     private_jobs: bool
+    default_task: str | None
 
 
 def _label(name: str) -> Any:
@@ -678,7 +704,8 @@ class Subscription:
     filter: str
     when_full: WhenFull
     suspended: bool
-    """Whether publishes skip it, because the user who made it may no longer subscribe to the filter."""
+    """Whether publishes skip it, because none of its owners may subscribe to the filter."""
+    owners: list[ObjectOwner]
 
 
 @dataclass(frozen=True, slots=True)
@@ -924,3 +951,5 @@ class NamespaceInfo:
     queues: int
     topics: int
     users: int
+    crosses_topics: bool
+    """Whether its topics and the bindings of the exchange `amq.topic` get each other's messages."""

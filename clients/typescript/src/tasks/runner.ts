@@ -73,7 +73,7 @@ export class Runner {
   /** Returns what the task returns. It is not `async`, because each promise adds to the cost of a quick job. */
   run(job: Job, run: Run): unknown {
     const name = job.headers.task;
-    if (name === undefined) throw new DeadLetter("the message has no task header");
+    if (name === undefined) return this.#runDefault(job, run);
     let input: unknown;
     try {
       // No worker can run a malformed job, so this comes before any decline.
@@ -87,6 +87,13 @@ export class Runner {
       (all) => this.#start(task, job, run, all),
       (error) => this.#fail(name, job, run, error),
     );
+  }
+
+  /** Calls the default task of the queue for a message that names no task. */
+  #runDefault(job: Job, run: Run): unknown {
+    const name = job.headers["default-task"];
+    if (name === undefined) throw new DeadLetter("the message has no task header, and its queue has no defaultTask");
+    return this.#start(this.#find(name, job), job, run, { payload: job.bytes(), topic: job.topic });
   }
 
   #start(task: Implementation, job: Job, run: Run, input: unknown): unknown {
@@ -179,7 +186,7 @@ export class Runner {
 /** Acks with a task's result. One that cannot be stored is not retried, which would repeat its effects in vain. */
 export function complete(result: unknown, { lease, policy }: Run): Settlement {
   if (result === undefined || result === null) return ACK;
-  const what = `the result of task ${show(lease.message.headers.task)}`;
+  const what = `the result of task ${show(lease.message.headers.task ?? lease.message.headers["default-task"])}`;
   if (result instanceof FlowHandle) {
     if ((policy as TaskOptions).returnsFlow) return { action: "ack", result: continuation(result.job) };
     throw new DeadLetter(`${what} is the handle of a flow; give the task returnsFlow: true, or return the flow's id`);

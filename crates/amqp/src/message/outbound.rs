@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut as _, BytesMut};
 use restante_proto::queue::History;
 use restante_proto::routing::headers::{self, BASE64, EXCHANGE, ROUTING_KEY, entry_name};
-use restante_proto::routing::{Death, Rerouted};
+use restante_proto::routing::{Death, Rerouted, TOPIC_EXCHANGE};
 
 use super::layout::{CC, EXPIRATION, PROPERTIES, SHORT, TABLE, flag};
 use crate::codec::Encoder;
@@ -26,6 +26,10 @@ const LAST_DEATH: [&str; 3] = ["x-last-death-exchange", "x-last-death-queue", "x
 pub struct Stored<'a> {
     /// The queue.
     pub queue: &'a str,
+    /// The topic that it was published to, if any.
+    pub topic: Option<&'a str>,
+    /// The time until it expires, in milliseconds.
+    pub ttl_ms: Option<u64>,
     /// Its headers and payload.
     pub content: &'a [u8],
     /// What has happened to it.
@@ -63,7 +67,17 @@ impl Encoder {
                 put_short(output, text);
             }
         });
-        self.message(channel, &View::of(&Stored { queue: "", content, history: None, counts_deliveries: false }));
+        self.message(
+            channel,
+            &View::of(&Stored {
+                queue: "",
+                topic: None,
+                ttl_ms: None,
+                content,
+                history: None,
+                counts_deliveries: false,
+            }),
+        );
     }
 
     fn message(&mut self, channel: u16, view: &View<'_>) {
@@ -83,6 +97,8 @@ struct View<'a> {
     rerouted: Option<&'a Rerouted>,
     /// The expiration that a dead letter has lost.
     original_expiration: Option<&'a str>,
+    /// The expiration of a message from another protocol, which has no such property.
+    ttl_ms: Option<u64>,
     delivery_count: u32,
 }
 
@@ -105,14 +121,21 @@ impl<'a> View<'a> {
                 }
             }
         }
-        view.exchange = exchange.unwrap_or_default();
-        view.routing_key = routing_key.unwrap_or(if exchange.is_some() { "" } else { message.queue });
+        (view.exchange, view.routing_key) = match message.topic {
+            // As RabbitMQ shows a message from MQTT.
+            Some(topic) => (TOPIC_EXCHANGE, topic),
+            None => (
+                exchange.unwrap_or_default(),
+                routing_key.unwrap_or(if exchange.is_some() { "" } else { message.queue }),
+            ),
+        };
         view.rerouted = message.history.and_then(|history| history.rerouted.as_deref());
         if let Some(rerouted) = view.rerouted {
             view.exchange = rerouted.exchange.as_str();
             view.routing_key = rerouted.routing_key.as_str();
             view.original_expiration = view.properties[EXPIRATION].take().map(|(text, _)| text);
         }
+        view.ttl_ms = message.ttl_ms.filter(|_| view.rerouted.is_none());
         if let Some(history) = message.history.filter(|_| message.counts_deliveries) {
             // `deliveries` includes those from earlier queues.
             let has_moved = view.rerouted.is_some() || history.dead_letter.is_some();
@@ -136,7 +159,13 @@ impl<'a> View<'a> {
         let mut flags = 0;
         output.put_u16(flags);
         for (position, property) in self.properties.iter().enumerate() {
-            let Some((text, is_base64)) = *property else { continue };
+            let Some((text, is_base64)) = *property else {
+                if let Some(ttl_ms) = self.ttl_ms.filter(|_| position == EXPIRATION) {
+                    put_short(output, &ttl_ms.to_string());
+                    flags |= flag(position);
+                }
+                continue;
+            };
             let is_written = match PROPERTIES[position].1 {
                 SHORT if is_base64 => STANDARD.decode(text).is_ok_and(|bytes| put_short_bytes(output, &bytes)),
                 SHORT => put_short_bytes(output, text.as_bytes()),

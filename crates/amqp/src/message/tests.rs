@@ -52,7 +52,13 @@ fn deliver(content: &[u8], history: Option<&History>) -> (String, Vec<u8>) {
     let mut output = Encoder::new(FRAME_BYTES_MIN);
     let mut frames = Vec::new();
     let mut position = 0;
-    output.deliver(1, "tag", 1, false, &Stored { queue: "jobs", content, history, counts_deliveries: true });
+    output.deliver(
+        1,
+        "tag",
+        1,
+        false,
+        &Stored { queue: "jobs", topic: None, ttl_ms: None, content, history, counts_deliveries: true },
+    );
     while let Some(decoded) = codec::decode(&output.bytes[position..], u32::MAX).unwrap() {
         position += decoded.bytes;
         frames.push(decoded.frame);

@@ -144,7 +144,14 @@ impl Deliveries {
                 self.last_tag += 1;
                 consumer.delivered = lease;
                 let Subscription { tag, queue, .. } = &consumer.subscription;
-                let message = Stored { queue, content, history, counts_deliveries };
+                let message = Stored {
+                    queue,
+                    topic: run.first.topic.as_deref(),
+                    ttl_ms: run.first.ttl_ms,
+                    content,
+                    history,
+                    counts_deliveries,
+                };
                 shared.output.deliver(self.channel, tag.as_str(), self.last_tag, run.first.redelivered, &message);
                 shared.delivered_bytes = shared.output.bytes.len();
                 shared.counts.deliveries += 1;
@@ -171,8 +178,14 @@ impl Deliveries {
             return shared.consumers.settle(consumer, lease, Settlement::Return);
         }
         self.last_tag += 1;
-        let message =
-            Stored { queue, content: &content, history: delivery.history.as_deref(), counts_deliveries: is_quorum };
+        let message = Stored {
+            queue,
+            topic: delivery.topic.as_deref(),
+            ttl_ms: delivery.ttl_ms,
+            content: &content,
+            history: delivery.history.as_deref(),
+            counts_deliveries: is_quorum,
+        };
         let remaining = u32::try_from(remaining).unwrap_or(u32::MAX);
         shared.output.get_ok(self.channel, self.last_tag, delivery.redelivered, remaining, &message);
         shared.delivered_bytes = shared.output.bytes.len();

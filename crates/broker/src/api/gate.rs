@@ -26,12 +26,12 @@ use restante_runtime::{BoxFuture, Probe};
 use restante_state::Response;
 
 use crate::api::decision::Ruling;
-use crate::api::management::admin::describe_administration;
 use crate::api::pipeline::{Overtake, SubmitError};
 use crate::api::security::access::{Request, check_request};
 use crate::api::security::checker::Checker;
 use crate::api::session::RequestSession;
 use crate::api::validate::{decode_command, validate_command};
+use crate::audit_text::describe_administration;
 use crate::message::{OutgoingMessage, describe, send_count};
 use crate::metrics::limits::Limit;
 use crate::registry::SessionId;
@@ -386,11 +386,7 @@ impl RequestSession {
         let all = *run;
         let checked = all.iter().try_for_each(|encoded| {
             let command = self.check_encoded(&mut checker, encoded.as_ref())?;
-            if let Some(action) = describe_administration(&command)
-                && let Some(request_id) = command.request_id()
-            {
-                self.caller.unanswered().insert(request_id, self.caller.begin_administration(action));
-            }
+            self.audit(&command);
             commands.push((command, encoded.as_ref()));
             Ok(())
         });
@@ -424,6 +420,16 @@ impl RequestSession {
                 Ok(Some(code))
             }
             Err(code) => Err(SubmitError::Rejected(code)),
+        }
+    }
+
+    /// Starts the audit record of a pipeline's command, if it needs one. The reply completes it.
+    #[inline]
+    fn audit(&self, command: &Command<'_>) {
+        if let Some(action) = describe_administration(command)
+            && let Some(request_id) = command.request_id()
+        {
+            self.caller.unanswered().entry(request_id).or_insert_with(|| self.caller.begin_administration(action));
         }
     }
 
@@ -629,6 +635,10 @@ impl RequestSession {
                 }
                 let is_allowed =
                     self.checker(false).and_then(|mut checker| self.check_encoded(&mut checker, encoded)).is_ok();
+                // A command that cannot overtake is submitted again in its turn, which continues the same record.
+                if is_allowed {
+                    self.audit(&command);
+                }
                 let submitted = is_allowed
                     && self.may_skip_backpressure(&command, encoded.len())
                     && registry.is_keeping_up(id)

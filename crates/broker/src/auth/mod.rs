@@ -58,6 +58,8 @@ pub struct Presented {
     pub remote: String,
     /// Whether the client speaks MQTT.
     pub is_mqtt: bool,
+    /// The user that the listener admits a client as if that presents nothing.
+    pub anonymous_user: Option<String>,
 }
 
 impl Presented {
@@ -70,12 +72,14 @@ impl Presented {
             namespace: None,
             remote: remote.into(),
             is_mqtt: false,
+            anonymous_user: None,
         }
     }
 
     fn method(&self) -> LoginMethod {
         match (&self.credentials, self.token_use) {
             (None, _) if self.certificate.is_some() => LoginMethod::Certificate,
+            (None, _) if self.anonymous_user.is_some() => LoginMethod::Anonymous,
             (None, _) => LoginMethod::None,
             (Some(Credentials::Password { .. }), _) => LoginMethod::Password,
             (Some(Credentials::Token(_)), TokenUse::Session) => LoginMethod::Session,
@@ -165,7 +169,10 @@ impl Authenticator {
         let node = node.ok_or(RequestError::Unavailable(ErrorCode::NoLeader));
         let source = Source::of(&presented.remote);
         match (&presented.credentials, &presented.certificate) {
-            (None, None) => Err(rejected(AuthFailure::Missing)),
+            (None, None) => {
+                let user = presented.anonymous_user.as_ref().ok_or_else(|| rejected(AuthFailure::Missing))?;
+                look_up(node?, |state, now| current(state, state.login_anonymously(user)?, now)).await
+            }
             (None, Some(certificate)) if certificate.is_server => Err(rejected(AuthFailure::Misplaced(
                 "a server's certificate does not identify a user; give a token or a client certificate".to_owned(),
             ))),

@@ -28,14 +28,16 @@ pub(crate) struct AddressAnnouncer {
     logged: bool,
     /// The version of the server list last published to clients.
     published_version: u64,
-    /// The batch that holds the last update of the address or the zone.
+    /// The batch that holds the last update of the address, the zone or the key.
     last_batch: u64,
+    /// Whether this process has declared a key that it has not seen in the state yet.
+    is_declaring_key: bool,
 }
 
 impl AddressAnnouncer {
     /// The state on disk may be stale, so the first check waits for one interval, unless this server's address has changed.
     pub fn new() -> Self {
-        Self { last_check: runtime::now(), logged: false, published_version: 0, last_batch: 0 }
+        Self { last_check: runtime::now(), logged: false, published_version: 0, last_batch: 0, is_declaring_key: false }
     }
 
     /// Announces this server's address if the cluster lists another, and publishes changed addresses to clients.
@@ -78,11 +80,24 @@ impl AddressAnnouncer {
             registry.propose_unless_pending(&mut self.last_batch, &join);
         } else if zone_matches == Some(false) {
             registry.propose_unless_pending(&mut self.last_batch, &Command::DeclareZone { zone });
+        } else if let Some(declaration) = undeclared_key(replica).filter(|_| address_matches.is_some()) {
+            registry.propose_unless_pending(&mut self.last_batch, &declaration);
+            self.is_declaring_key = true;
         } else {
+            if std::mem::take(&mut self.is_declaring_key) {
+                tracing::info!("the cluster has recorded the key of this server's certificate");
+            }
             // A snapshot may have changed the list.
             publish_server_list(replica, registry);
         }
     }
+}
+
+/// The command that declares the key of this server's certificate for peers, if the cluster lacks it and can store it.
+fn undeclared_key(replica: &Replica) -> Option<Command<'static>> {
+    let key = replica.settings.peer_tls()?.peer_key()?;
+    let is_declared = replica.store.state_machine.lock().server_key(&replica.me.name) == Some(key);
+    Some(Command::DeclareKey(key)).filter(|it| !is_declared && replica.check_feature_level(it.feature_level()).is_ok())
 }
 
 /// Whether the state contains batches from this replica that this process did not send.

@@ -42,4 +42,7 @@ pub struct ListenerSettings {
     pub address: String,
     /// The protocols that it serves.
     pub protocols: BTreeSet<ClientProtocol>,
+    /// The user, as `[NAMESPACE/]USER`, whom an MQTT client without a password or a certificate is logged in as. With `None`,
+    /// such a client is rejected while authentication is on.
+    pub anonymous_user: Option<String>,
 }

@@ -1,5 +1,6 @@
 //! Loads the contents of runs from the checkpoint.
 
+use restante_proto::request::command::{DEFAULT_TASK, TASK};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -185,11 +186,14 @@ pub(crate) fn split_messages(runs: Vec<PendingRun>) -> Vec<(Delivery, Bytes)> {
 }
 
 /// The metadata and the contents of a run as clients see them, if it is loaded. Copy keys are stored for dead-lettering, and
-/// are left out because they include those of `BCC`.
-pub(crate) fn into_contents(run: PendingRun) -> Option<(DeliveryRun, Bytes)> {
+/// are left out because they include those of `BCC`. A message without a task gets the [`DEFAULT_TASK`] of its queue.
+pub(crate) fn into_contents(mut run: PendingRun) -> Option<(DeliveryRun, Bytes)> {
+    let default_task = run.default_task.take();
     let (mut run, contents) = into_stored_contents(run)?;
     let mut rest = &contents[..];
-    if !run.sizes().any(|size| rest.split_off(..size as usize).is_some_and(headers::has_copy_keys)) {
+    if default_task.is_none()
+        && !run.sizes().any(|size| rest.split_off(..size as usize).is_some_and(headers::has_copy_keys))
+    {
         return Some((run, contents));
     }
     let mut rest = &contents[..];
@@ -197,7 +201,11 @@ pub(crate) fn into_contents(run: PendingRun) -> Option<(DeliveryRun, Bytes)> {
     for size in std::iter::once(&mut run.first.content_bytes).chain(&mut run.rest) {
         let content = rest.split_off(..*size as usize).unwrap_or_default();
         let start = shown.len();
-        let kept = Vec::from_iter(headers::pairs(content).filter(|(name, _)| *name != headers::COPY_KEY));
+        let mut kept = Vec::from_iter(headers::pairs(content).filter(|(name, _)| *name != headers::COPY_KEY));
+        if let Some(task) = default_task.as_ref().filter(|_| kept.iter().all(|(name, _)| *name != TASK)) {
+            kept.retain(|(name, _)| *name != DEFAULT_TASK);
+            kept.push((DEFAULT_TASK, task));
+        }
         shown.extend_from_slice(&frame::encode(&kept));
         shown.extend_from_slice(&content[headers::head(content).len()..]);
         *size = (shown.len() - start) as u32;
@@ -250,6 +258,7 @@ mod tests {
         PendingRun {
             deliveries: DeliveryRun { first, rest: vec![1; indexes.len() - 1] },
             content: Content::Stored { run: RUN, range: indexes },
+            default_task: None,
             wants_receipt: false,
             visible_since: Timestamp(0),
             expires_at: None,

@@ -1,5 +1,6 @@
 //! Accepts connections from other servers and hands each to the part that it addresses.
 
+use restante_proto::security::auth::KeyFingerprint;
 use std::io;
 use std::time::Duration;
 
@@ -35,8 +36,16 @@ const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
 /// Minimum time between log lines about rejected peers. A misconfigured peer retries many times per second.
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How often an open connection is checked for the certificate of a server that has been removed meanwhile.
+const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Serves a connection from another server, starting with its hello.
-pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, writer: FrameWriter) -> io::Result<()> {
+pub(crate) async fn serve_peer(
+    process: &Process,
+    mut reader: FrameReader,
+    writer: FrameWriter,
+    key: Option<KeyFingerprint>,
+) -> io::Result<()> {
     reader.set_max(HANDSHAKE_BYTES_MAX);
     let mut link = PeerLink { reader, writer, connect_time: Duration::ZERO };
     let Ok(first) = runtime::timeout(HANDSHAKE_TIMEOUT, link.reader.next()).await else { return Ok(()) };
@@ -46,6 +55,33 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
         Err(rejection) => return link.writer.put(peer::HELLO_REPLY, &HelloReply::Rejected(rejection)).await,
     };
     link.negotiate(hello.versions, hello.purpose);
+    let Some(key) = key else { return serve_hello(process, hello, link).await };
+    let rejection = || {
+        let node = process.node()?;
+        let rejection = node.replica.check_key(key)?;
+        // A removed server that gives its own id must learn that it is removed, so that it exits.
+        Some(hello.from.and_then(|from| node.replica.retirement_of(from, &hello.name)).unwrap_or(rejection))
+    };
+    if let Some(rejection) = rejection() {
+        if should_log_rejection(process) {
+            tracing::warn!(from = %hello.name, %rejection, "rejected a peer connection");
+        }
+        return link.writer.put(peer::HELLO_REPLY, &HelloReply::Rejected(rejection)).await;
+    }
+    let removed = async {
+        while rejection().is_none() {
+            runtime::sleep(KEY_CHECK_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        served = Box::pin(serve_hello(process, hello.clone(), link)) => served,
+        () = removed => Ok(()),
+    }
+}
+
+/// Answers the hello of a peer whose certificate is acceptable, and serves what it asks for.
+async fn serve_hello(process: &Process, hello: Hello, mut link: PeerLink) -> io::Result<()> {
     if hello.purpose == Purpose::Bootstrap {
         link.writer.put(peer::HELLO_REPLY, &HelloReply::Welcome { versions: proto::PEER_VERSIONS }).await?;
         let Ok(request) = runtime::timeout(HANDSHAKE_TIMEOUT, link.reader.next()).await else { return Ok(()) };

@@ -16,9 +16,10 @@ pub(crate) enum LoginMethod {
     Password,
     Certificate,
     Jwt,
+    Anonymous,
 }
 
-const METHODS: [&str; 7] = ["none", "token", "session", "ticket", "password", "certificate", "jwt"];
+const METHODS: [&str; 8] = ["none", "token", "session", "ticket", "password", "certificate", "jwt", "anonymous"];
 const OUTCOMES: [&str; 4] = ["accepted", "rejected", "throttled", "unavailable"];
 
 impl LoginMethod {

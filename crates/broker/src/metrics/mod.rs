@@ -13,6 +13,7 @@ pub mod logins;
 pub mod mqtt;
 pub mod page;
 pub mod sampler;
+pub(crate) mod skips;
 pub mod traffic;
 
 use std::collections::VecDeque;
@@ -66,6 +67,8 @@ pub struct Metrics {
     pub logins: Logins,
     /// The connections and packets of MQTT clients.
     pub mqtt: MqttMetrics,
+    /// The targets of routes that have missed messages, apart from offline MQTT sessions.
+    pub(crate) skips: skips::RecentSkips,
     /// The connections and messages of AMQP clients.
     pub amqp: AmqpMetrics,
     /// Bytes sent and received.
@@ -98,6 +101,7 @@ impl Default for Metrics {
             limits: Limits::default(),
             logins: Logins::default(),
             mqtt: MqttMetrics::default(),
+            skips: skips::RecentSkips::default(),
             amqp: AmqpMetrics::default(),
             traffic: Arc::default(),
             events: EventLog::default(),

@@ -1,14 +1,9 @@
 //! Counts the connections, packets and incidents of MQTT clients.
 
-use std::collections::VecDeque;
 use std::sync::atomic::AtomicU64;
-use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
-use restante_proto::{Name, NamespaceId};
-use restante_runtime::{self as runtime, Instant};
 
 /// Something that the server has done against the wish of an MQTT client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,53 +45,6 @@ impl Incident {
             Self::TakenOver => "an MQTT session was taken over",
             Self::Closed => "closed an MQTT connection",
         }
-    }
-}
-
-/// The offline sessions and groups that have skipped messages.
-#[derive(Debug, Default)]
-pub struct OfflineSkips {
-    /// Number of messages.
-    pub(crate) messages: Counter,
-    /// The sessions and groups that were logged in the last [`Self::REPORTED_FOR`], with whether each is a group.
-    reported: Mutex<VecDeque<(Instant, NamespaceId, Name, bool)>>,
-}
-
-impl OfflineSkips {
-    /// How long one is shown, before its next skip is logged.
-    const REPORTED_FOR: Duration = Duration::from_secs(60);
-    /// Maximum number that are shown at a time.
-    const REPORTED_MAX: usize = 16;
-
-    /// Counts skipped messages, and logs the name of the session or of the group's queue at a limited rate.
-    pub(crate) fn record(&self, namespace: NamespaceId, name: &Name, is_group: bool, messages: u64) {
-        self.messages.inc_by(messages);
-        let mut reported = self.current();
-        if reported.len() < Self::REPORTED_MAX && !reported.iter().any(|it| (it.1, &it.2) == (namespace, name)) {
-            reported.push_back((runtime::now(), namespace, name.clone(), is_group));
-            tracing::warn!(
-                event = %"mqtt_offline_session_full",
-                client = name.as_str(),
-                "an offline MQTT session has reached --offline-session-bytes or its share of --offline-bytes, and skips new \
-                 messages"
-            );
-        }
-    }
-
-    /// The offline sessions and groups in `namespace` that have skipped messages recently, and whether each is a group.
-    pub(crate) fn recent(&self, namespace: NamespaceId) -> Vec<(Name, bool)> {
-        self.current()
-            .iter()
-            .filter(|it| it.1 == namespace)
-            .map(|(.., name, is_group)| (name.clone(), *is_group))
-            .collect()
-    }
-
-    fn current(&self) -> MutexGuard<'_, VecDeque<(Instant, NamespaceId, Name, bool)>> {
-        let mut reported = self.reported.lock();
-        let now = runtime::now();
-        while reported.pop_front_if(|(at, ..)| *at + Self::REPORTED_FOR <= now).is_some() {}
-        reported
     }
 }
 
@@ -142,7 +90,7 @@ impl Flow {
 /// One server's MQTT metrics.
 #[derive(Debug, Default)]
 pub struct MqttMetrics {
-    pub(crate) offline_skips: OfflineSkips,
+    pub(crate) offline_skips: super::skips::RecentSkips,
     /// Connections whose session is open.
     pub connections: Gauge<u64, AtomicU64>,
     /// Accepted CONNECTs.

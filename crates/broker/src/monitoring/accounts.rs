@@ -3,6 +3,8 @@
 //! The result of a scan is reused for a time in proportion to the
 //! number of accounts, so polling takes a bounded share of a server's time, and a small cluster is always current.
 
+use crate::metrics::skips::SkippedTarget;
+use restante_proto::routing::is_reply_queue;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -197,6 +199,28 @@ fn offline_session_full(name: &Name, is_group: bool, namespace: Holder<'_>) -> P
     problem(Severity::Info, "offline_session_full", None, message, action)
 }
 
+fn messages_skipped(SkippedTarget { name, is_queue, .. }: &SkippedTarget, namespace: Holder<'_>) -> Problem {
+    let kind = if *is_queue { "queue" } else { "inbox" };
+    let message = format!("the {kind} {name} in {} has missed messages in the last minute", namespace.name());
+    let action = format!(
+        "It is full, or a subscription or a binding that leads to it is suspended; see `restante {kind} show {name}{}`. Consume \
+         faster or raise its limits. Someone who may manage the source can make publishers wait instead.",
+        namespace.namespace_flag()
+    );
+    problem(Severity::Warning, "messages_skipped", None, message, action)
+}
+
+fn dead_letters_waiting(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
+    let Summary { name, parked_dead_letters: count, .. } = queue;
+    let message = format!("{count} dead letters of the queue {name} in {} wait for a full queue", namespace.name());
+    let action = format!(
+        "They count against the limits of {name}. `restante queue show {name}{}` names the full queues: consume from those, or \
+         raise their limits.",
+        namespace.namespace_flag()
+    );
+    problem(Severity::Warning, "dead_letters_waiting", None, message, action)
+}
+
 fn jobs_declined(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
     let Summary { name, declined, declined_by_all, .. } = queue;
     let flag = namespace.namespace_flag();
@@ -273,9 +297,16 @@ impl Findings {
             *self.totals.entry(amount.0).or_default() += amount.1;
             self.check(whole, amount);
         }
-        for (name, is_group) in replica.metrics.mqtt.offline_skips.recent(grants.namespace()) {
-            if grants.allows(Action::Monitor, if is_group { Kind::Queue } else { Kind::Client }, &name) {
-                self.add(whole, || offline_session_full(&name, is_group, whole));
+        let is_visible = |it: &SkippedTarget| {
+            grants.allows(Action::Monitor, if it.is_queue { Kind::Queue } else { Kind::Client }, &it.name)
+        };
+        for target in replica.metrics.mqtt.offline_skips.recent(grants.namespace()).into_iter().filter(is_visible) {
+            self.add(whole, || offline_session_full(&target.name, target.is_queue, whole));
+        }
+        for target in replica.metrics.skips.recent(grants.namespace()).into_iter().filter(is_visible) {
+            // The name of a reply queue is the right to send to it.
+            if !is_reply_queue(&target.name) {
+                self.add(whole, || messages_skipped(&target, whole));
             }
         }
         self.add_stopped_jobs(scanner, grants, whole).await;
@@ -320,6 +351,9 @@ impl Findings {
             }
             if queue.declined > 0 {
                 self.add(namespace, || jobs_declined(&queue, namespace));
+            }
+            if queue.parked_dead_letters > 0 {
+                self.add(namespace, || dead_letters_waiting(&queue, namespace));
             }
             if queue.suspects > 0 {
                 self.add(namespace, || jobs_suspected(&queue, namespace));

@@ -147,5 +147,6 @@ fn slice(run: &TopicRun, part: Range<usize>) -> PendingRun {
         visible_since: run.timestamp,
         expires_at: run.expires_at,
         tag: Tag(0),
+        default_task: None,
     }
 }

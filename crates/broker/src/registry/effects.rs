@@ -116,7 +116,7 @@ impl RegistryState {
             Effect::Changed { id } => self.watchers.wake(*id),
             // Callers learn of it through the access revision, once the whole entry is applied.
             Effect::AccessChanged => {}
-            Effect::OfflineSkipped { .. } | Effect::Stopped(_) | Effect::Resumed(_) => {}
+            Effect::TargetSkipped { .. } | Effect::Stopped(_) | Effect::Resumed(_) => {}
             Effect::Presence(namespace, event) => {
                 self.journal.record(*namespace, event);
                 if event.change == PresenceChange::Offline {

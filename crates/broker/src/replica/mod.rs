@@ -10,6 +10,7 @@ pub(crate) mod objects;
 pub(crate) mod scans;
 pub(crate) mod servers;
 
+use restante_proto::security::auth::KeyFingerprint;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
@@ -186,6 +187,18 @@ impl Replica {
             return end.or(Some(PeerRejection::WrongReplicaId { actual: self.me.replica_id }));
         }
         self.retirement_of(hello.from?, &hello.name)
+    }
+
+    /// Returns why a peer whose certificate has this `key` must be rejected, if it must.
+    pub fn check_key(&self, key: KeyFingerprint) -> Option<PeerRejection> {
+        let server = self.store.state_machine.lock().removed_server_with_key(key)?.clone();
+        // A certificate that all servers share may have been renewed so recently that no member has declared it.
+        let is_own = self.settings.peer_tls().and_then(|tls| tls.peer_key()) == Some(key);
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        // The quorum may need a removed server until Raft has dropped it.
+        let is_needed = metrics.committed_membership_config.membership().nodes().any(|(_, node)| node.name == server);
+        (!is_own && !is_needed).then_some(PeerRejection::RemovedCertificate { server })
     }
 
     /// Returns why a replica is retired: it was replaced or removed, and the committed membership no longer includes

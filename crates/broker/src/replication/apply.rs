@@ -1,5 +1,6 @@
 //! Routes the effects of applied entries to sessions and metrics.
 
+use crate::metrics::skips::SkippedTarget;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,8 +42,22 @@ impl EffectRouter {
         {
             self.latency.lock().get_or_insert(latency);
         }
-        if let Effect::OfflineSkipped { namespace, name, is_group, messages } = effect {
-            self.metrics.mqtt.offline_skips.record(*namespace, name, *is_group, *messages);
+        if let Effect::TargetSkipped { namespace, name, is_queue, is_offline, messages } = effect {
+            let target = SkippedTarget { namespace: *namespace, name: name.clone(), is_queue: *is_queue };
+            if *is_offline && self.metrics.mqtt.offline_skips.record(target.clone(), *messages) {
+                tracing::warn!(
+                    event = %"mqtt_offline_session_full",
+                    client = name.as_str(),
+                    "an offline MQTT session has reached --offline-session-bytes or its share of --offline-bytes, and skips new \
+                     messages"
+                );
+            } else if !*is_offline && self.metrics.skips.record(target, *messages) {
+                tracing::warn!(
+                    event = %"messages_skipped",
+                    target = name.as_str(),
+                    "a queue or an inbox misses messages, because it is full or a route to it is suspended"
+                );
+            }
         }
         self.counters.effect(&self.metrics, effect);
     }

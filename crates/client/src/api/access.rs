@@ -8,6 +8,7 @@ use restante_proto::security::access::{
     UserInfo,
 };
 use restante_proto::security::auth::{Secret, TokenId};
+use restante_proto::security::ownership::Ownership;
 use restante_proto::security::permission::Permission;
 use restante_proto::{ErrorCode, Name, Timestamp, limits};
 use restante_runtime as runtime;
@@ -337,6 +338,42 @@ impl Access {
     /// `NotFound`, or `InvalidSetting` for a quota of 0.
     pub async fn set_quotas(&self, namespace: &str, quotas: &[NamespaceQuota]) -> Result<(), Error> {
         self.change(AccessChange::UpdateNamespace { namespace: Name::new(namespace)?, quotas: quotas.to_vec() }).await
+    }
+
+    /// Sets whether the topics of a namespace and the bindings of its exchange `amq.topic` get each other's messages. It needs
+    /// `admin` in the default namespace. Idempotent.
+    ///
+    /// # Errors
+    /// `NotFound`, or `FeatureLevel` until the cluster is upgraded to 0.4.
+    pub async fn set_topic_crossing(&self, namespace: &str, enabled: bool) -> Result<(), Error> {
+        self.change(AccessChange::SetTopicCrossing { namespace: Name::new(namespace)?, enabled }).await
+    }
+
+    /// Lists the subscriptions, bindings, schedules, dead-letter routes, exchanges, queues and topics that `user` owns, alone or
+    /// with others. It needs `admin`, and a server of release 0.4.
+    pub async fn objects(&self, user: &str) -> Result<Vec<Ownership>, Error> {
+        let user = Name::new(user)?;
+        let query = |last: Option<&Ownership>| AccessQuery::Objects {
+            user: Some(user.clone()),
+            after: last.map(|last| last.object.clone()),
+            limit: PAGE_SIZE,
+        };
+        self.list(query, answer!(Objects)).await
+    }
+
+    /// Puts the user `to` in the place of `from` among the owners of all its [objects](Self::objects), and returns their number. It
+    /// needs `admin`.
+    ///
+    /// # Errors
+    /// `NotFound`, or `PermissionDenied` if an object would stop because `to` lacks a permission. Some objects may have been handed
+    /// over by then; a repetition continues with the others.
+    pub async fn hand_over(&self, from: &str, to: &str) -> Result<u64, Error> {
+        let owned = self.objects(from).await?;
+        for step in owned.chunks(limits::HANDED_OVER_MAX) {
+            let objects = step.iter().map(|it| it.object.clone()).collect();
+            self.change(AccessChange::HandOver { from: Name::new(from)?, to: Name::new(to)?, objects }).await?;
+        }
+        Ok(owned.len() as u64)
     }
 
     /// Deletes a namespace with its users, roles and tokens. It needs `admin` in the default namespace.

@@ -38,6 +38,7 @@ macro_rules! setters {
     (Overflow $($row:tt)*) => { setters!($($row)* (overflow: Overflow) overflow); };
     (Switch $($row:tt)*) => { setters!($($row)* (is_on: bool) is_on); };
     (Rate $($row:tt)*) => { setters!($($row)* (limit: impl Into<Option<RateLimit>>) limit.into()); };
+    (Task $($row:tt)*) => { setters!($($row)* (task: impl Into<Option<restante_proto::Name>>) task.into()); };
     ($limit:ident $($row:tt)*) => { setters!($($row)* (limit: impl Into<Option<u64>>) limit.into()); };
     ([$($doc:literal)*] $variant:ident $option:ident ($($argument:tt)*) $value:expr) => {
         $(#[doc = $doc])*

@@ -90,7 +90,7 @@ pub(crate) async fn authenticate(head: &mut Parts, is_stream: bool) -> Result<Ca
     let offer = Offer { ticket, is_stream, is_secure, base_path, has_certificate: certificate.is_some() };
     let (credentials, token_use) = if context.authenticates() { offer.select(head)? } else { (None, TokenUse::Api) };
     let presented =
-        Presented { credentials, token_use, certificate, namespace, remote: context.remote(), is_mqtt: false };
+        Presented { credentials, token_use, certificate, namespace, ..Presented::nothing(context.remote()) };
     let caller = context.broker.authenticate(presented).await.map_err(AuthError::Broker)?;
     context.link.admit(&caller).map_err(AuthError::Broker)?;
     head.extensions.insert(caller.clone());

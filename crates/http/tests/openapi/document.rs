@@ -283,7 +283,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 173, "the number of documented operations changed");
+        assert_eq!(operations, 176, "the number of documented operations changed");
     }
 
     #[test]

@@ -6,6 +6,7 @@ use restante_proto::security::access::{
     AccessAnswer, AccessQuery, Identity, NamespaceInfo, RoleInfo, TokenInfo, TokenKind, UserInfo,
 };
 use restante_proto::security::auth::Actor;
+use restante_proto::security::ownership::Ownership;
 use restante_proto::{AccessKind, ErrorCode, Name, NamespaceId, limits};
 
 use crate::answers::page;
@@ -69,6 +70,12 @@ impl Model {
                 monitors_cluster,
                 administers_cluster: self.meets(actor, &Need::ClusterAdmin),
             }),
+            AccessQuery::Objects { user, after, limit } => {
+                let later = self.shared_objects(actor.namespace).into_iter().filter(|it| Some(it) > after.as_ref());
+                let all = later.map(|object| Ownership { owners: self.owners_of(actor.namespace, &object), object });
+                let listed = all.filter(|it| user.is_none() || it.owners.iter().any(|owner| owner.user == *user));
+                AccessAnswer::Objects(page(listed, *limit, restante_proto::limits::HANDED_OVER_MAX))
+            }
             AccessQuery::HasPasswordHash { user, hash } => {
                 AccessAnswer::Check(own.user(user)?.password.iter().any(|(stored, _)| stored == hash))
             }
@@ -108,6 +115,7 @@ impl Model {
             queues: self.all(id, Role::Queue).count() as u64,
             topics: topics.count(),
             users: users.count(),
+            crosses_topics: self.namespaces[&id].crosses_topics,
         }
     }
 }

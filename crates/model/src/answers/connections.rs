@@ -1,18 +1,26 @@
 //! Connections, and queues as their clients see them.
 
-use restante_proto::NamespaceId;
 use restante_proto::routing::{ConnectionId, ConnectionInfo, DeclaredQueueInfo};
 use restante_proto::security::auth::Actor;
+use restante_proto::security::ownership::SharedObject;
 use restante_proto::security::permission::{Action, Kind, Permission};
 
 use crate::{Model, Owner};
 
 impl Model {
-    pub(super) fn declared_queue_info(&self, namespace: NamespaceId, name: &str) -> Option<DeclaredQueueInfo> {
+    pub(super) fn declared_queue_info(&self, actor: &Actor, name: &str) -> Option<DeclaredQueueInfo> {
+        let namespace = actor.namespace;
         let of = self.usable_queue(namespace, name).ok()?;
         let declared = of.queue.amqp.clone();
         let consumers = self.subscribed(of.id).len() as u32;
+        let targets = self.lanes_of(of.id).into_iter().take(16);
+        let targets = targets.filter_map(|(id, letters)| Some((self.destinations.get(&id)?, letters)));
         Some(DeclaredQueueInfo {
+            waiting_for: targets
+                .filter(|(to, _)| self.is_visible(actor, to))
+                .map(|(to, n)| (to.name.clone(), n))
+                .collect(),
+            route_owners: self.owners_of(namespace, &SharedObject::DeadLetterExchange(of.name.clone())),
             is_expiring: consumers == 0 && declared.as_ref().is_some_and(|it| it.rules.expires_ms.is_some()),
             overrides: declared.clone().unwrap_or_default().overrides,
             declaration: declared.map(|it| it.declaration),

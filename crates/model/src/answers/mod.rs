@@ -21,6 +21,7 @@ use restante_proto::monitoring::cluster::{Health, NamespaceStatus};
 use restante_proto::monitoring::history;
 use restante_proto::request::query::{Answer, Page, PresenceChanges, Query, Subscription};
 use restante_proto::security::auth::{Actor, AuthFailure};
+use restante_proto::security::ownership::SharedObject;
 use restante_proto::security::permission::{Action, Kind};
 use restante_proto::wire::client::{Delivery, Subscriber};
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, Timestamp, limits};
@@ -57,6 +58,13 @@ impl Model {
         let namespace = actor.namespace;
         ensure(self.namespaces.contains_key(&namespace), ErrorCode::Unauthenticated(AuthFailure::Revoked))?;
         self.authorize(actor, &needs::query(query))?;
+        match query {
+            Query::Peek { queue, .. } | Query::Job { queue, .. } => self.check_exclusive_user(actor, queue)?,
+            Query::Scheduled { to: Some(Address::Queue(queue)), .. } => self.check_exclusive_user(actor, queue)?,
+            Query::Jobs(search) => self.check_exclusive_user(actor, &search.queue)?,
+            Query::JobDetails(job) | Query::Dependencies { job, .. } => self.check_exclusive_user(actor, &job.queue)?,
+            _ => {}
+        }
         let answer = match query {
             Query::Peek { queue, after, limit } => {
                 return Ok(self.shown_queue(namespace, queue)?.peek(*after, *limit, self.now));
@@ -231,7 +239,9 @@ impl Model {
                 if subscriber == *of || matches!(of, Address::Topic(topic) if covers(filter, topic)) {
                     let when_full = subscribed.when_full;
                     let suspended = self.is_suspended(subscribed, destination, filter);
+                    let object = SharedObject::Subscription { subscriber: subscriber.clone(), filter: filter.clone() };
                     found.push(Subscription {
+                        owners: self.owners_of(actor.namespace, &object),
                         subscriber,
                         subscriber_id,
                         filter: filter.clone(),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use restante_proto::limits::QUERY_RESULTS_MAX;
 use restante_proto::routing::{BUILT_IN_EXCHANGES, BindingInfo, ExchangeInfo, RoutingAnswer, RoutingQuery};
 use restante_proto::security::auth::Actor;
+use restante_proto::security::ownership::SharedObject;
 use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{Name, NamespaceId};
 
@@ -40,7 +41,7 @@ impl Model {
                 let page = page(listed, *limit, QUERY_RESULTS_MAX);
                 RoutingAnswer::Bindings(page.items, page.more)
             }
-            RoutingQuery::Queue(name) => RoutingAnswer::Queue(self.declared_queue_info(namespace, name)),
+            RoutingQuery::Queue(name) => RoutingAnswer::Queue(self.declared_queue_info(actor, name)),
             RoutingQuery::Connections { after, limit } => {
                 let page = page(self.list_connections(actor, *after), *limit, QUERY_RESULTS_MAX);
                 RoutingAnswer::Connections(page.items, page.more)
@@ -71,6 +72,7 @@ impl Model {
             binding: it.binding.clone(),
             owner: user_name(&it.owner),
             is_suspended: self.is_binding_suspended(it),
+            owners: self.owners_of(actor.namespace, &SharedObject::Binding(it.binding.clone())),
         }));
         // The oldest copy that is not suspended stands for all.
         listed.sort_by_key(|it| (it.binding.clone(), it.is_suspended));

@@ -86,7 +86,7 @@ pub fn follow(model: &mut Model, index: u64, entry: &Bytes, effects: &[String]) 
     let has_ended = |event: &Event| matches!(event, Event::Unscheduled { delayed, .. } if delayed.destination.is_some_and(was_deleted));
     let predicted = Vec::from_iter(steps.iter().flat_map(predict).filter(|it| !it.event.is_some_and(has_ended)));
     // That effect only feeds the log. The skips themselves are compared through the counters.
-    let others = effects.iter().filter(|effect| !["OfflineSkipped", "JobsEnded"].contains(&kind(effect)));
+    let others = effects.iter().filter(|effect| !["TargetSkipped", "JobsEnded"].contains(&kind(effect)));
     let others = others.filter(|effect| !WORK.contains(&kind(effect)));
     let mut reported = Vec::from_iter(others.flat_map(|effect| single_effects(effect)).map(without_wording));
     let ranges = ended_ranges(effects);

@@ -402,8 +402,11 @@ impl Draw<'_> {
     fn server_command(&self) -> Option<Bytes> {
         let level = FeatureLevel(self.dice.pick(&[1, 2]));
         let until = Time(self.dice.near(self.model.now.elapsed.0));
-        let command = match self.dice.below(7) {
-            6 => Command::DeclareZone { zone: self.dice.pick(&[None, Some("east"), Some("west"), Some("no zone")]) },
+        let command = match self.dice.below(8) {
+            7 if !self.model.follows_release_0_3() => Command::DeclareKey(self.dice.pick(&[[1; 32], [2; 32]])),
+            6 | 7 => {
+                Command::DeclareZone { zone: self.dice.pick(&[None, Some("east"), Some("west"), Some("no zone")]) }
+            }
             0 => Command::DeclareFeatureLevel { supported: level },
             1 => Command::RaiseFeatureLevel { level },
             2 | 3 => Command::Join {

@@ -37,6 +37,7 @@ impl Draw<'_> {
             Kind::Count(new) | Kind::Messages(new) => new(is_set.then(|| dice.below(5))),
             Kind::Bytes(new) => new(is_set.then(|| dice.pick(&[0, 64, 200, 2000]))),
             Kind::Overflow(new) => new(dice.pick(&[Overflow::Reject, Overflow::DropOldest])),
+            Kind::Task(new) => new(is_set.then(|| crate::state::valid_name("reading"))),
             Kind::Switch(new) => new(!is_set),
             Kind::Rate(new) => new(is_set.then_some(rate)),
         }

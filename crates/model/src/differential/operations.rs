@@ -244,6 +244,15 @@ impl Draw<'_> {
             8 => AccessChange::InstallAdminToken { hash: self.token() },
             9 => AccessChange::CreateNamespace { namespace, quotas: dice.some(quota) },
             10 => AccessChange::DeleteNamespace { namespace, with_contents: dice.one_in(3) },
+            11 if !self.model.follows_release_0_3() => {
+                let all = self
+                    .model
+                    .namespaces
+                    .get(&self.actor.namespace)
+                    .map(|_| self.model.shared_objects(self.actor.namespace));
+                let objects = all.unwrap_or_default().into_iter().filter(|_| !dice.one_in(4)).take(16).collect();
+                AccessChange::HandOver { from: user, to: self.user(), objects }
+            }
             11..14 => AccessChange::UpdateNamespace { namespace, quotas: dice.some(quota) },
             _ => {
                 let api = TokenKind::Api { user, description: "note".into() };

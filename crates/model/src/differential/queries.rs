@@ -89,6 +89,15 @@ impl Draw<'_> {
         let dice = self.dice;
         let limit = self.limit();
         match dice.below(12) {
+            0 if dice.one_in(2) => {
+                let all = self
+                    .model
+                    .namespaces
+                    .get(&self.actor.namespace)
+                    .map(|_| self.model.shared_objects(self.actor.namespace));
+                let after = dice.choose(all.unwrap_or_default()).filter(|_| self.flag());
+                AccessQuery::Objects { user: dice.maybe(|| self.user()), after, limit }
+            }
             0 => AccessQuery::Users { after: dice.rarely(|| self.user()), limit },
             1 if dice.one_in(2) => AccessQuery::HasPasswordHash { user: self.user(), hash: "imported".into() },
             1 => AccessQuery::User(self.user()),

@@ -34,6 +34,9 @@ pub(super) fn compare(replica: &Replica, draw: &Draw<'_>, has_routing: bool) {
     let servers =
         model.servers.members.iter().map(|(name, it)| (name, &it.address, it.replica_id, it.drained, &it.zone));
     assert!(state.servers().map(|(name, it)| (name, &it.address, it.replica_id, it.drained, &it.zone)).eq(servers));
+    for key in [[1; 32], [2; 32]] {
+        assert_eq!(state.removed_server_with_key(key).is_some(), model.servers.is_removed_key(key));
+    }
     assert_eq!(state.max_voters(), model.servers.max_voters);
     assert_eq!((state.feature_level(), state.request_results()), (model.feature_level, model.requests.count()));
     compare_totals(replica, model);

@@ -8,7 +8,7 @@ use restante_proto::request::operation::Operation;
 use restante_proto::request::run::{KeyHash, SendGroup};
 use restante_proto::routing::{
     Arguments, Binding, BindingTarget, ConnectionId, ConnectionLabel, ExchangeDeclaration, ExchangeKind, RoutingChange,
-    RoutingQuery, Value, headers,
+    RoutingQuery, Value, WHEN_FULL, headers,
 };
 use restante_proto::security::access::{AccessChange, ListChange};
 use restante_proto::security::permission::Permission;
@@ -31,10 +31,15 @@ pub(super) const KINDS: &[(usize, DrawCommand)] = &[
     (4, |draw| draw.change_routing(draw.exchange_change())),
     (7, |draw| draw.change_routing(RoutingChange::Bind(draw.binding()))),
     (1, |draw| draw.change_routing(RoutingChange::Unbind(draw.existing_binding()))),
-    (1, |draw| draw.operate(draw.change_routing_permissions())),
+    (2, |draw| draw.operate(draw.change_routing_permissions())),
+    (1, |draw| draw.operate(draw.set_topic_crossing())),
 ];
 
-const PERMISSIONS: [&str; 8] = [
+const PERMISSIONS: [&str; 12] = [
+    "manage exchange:x*",
+    "manage queue:q*",
+    "subscribe topic:a.>",
+    "publish topic:>",
     "subscribe exchange:x*",
     "subscribe exchange:amq.*",
     "publish exchange:x1",
@@ -64,12 +69,30 @@ impl Draw<'_> {
         let bindings = (0..6).map(|_| RoutingChange::Bind(self.binding()));
         let changes = [open.clone(), open].into_iter().chain(exchanges).chain(bindings);
         let operations = changes.map(|change| Operation::Routing { connection: None, change: Box::new(change) });
-        operations.chain([update_role(ListChange::Add(PERMISSIONS.map(permission).to_vec()))]).collect()
+        let role = update_role(ListChange::Add(PERMISSIONS.map(permission).to_vec()));
+        let crossing = (!self.model.follows_release_0_3()).then(|| self.set_topic_crossing());
+        operations.chain([role]).chain(crossing).collect()
+    }
+
+    fn set_topic_crossing(&self) -> Operation {
+        let own = self.model.namespaces.get(&self.actor.namespace);
+        let namespace = own.map_or(valid_name("missing"), |it| it.name.clone());
+        Operation::Access(AccessChange::SetTopicCrossing { namespace, enabled: !self.dice.one_in(5) })
     }
 
     pub(super) fn exchange(&self) -> Name {
-        self.dice.name(if self.dice.one_in(4) {
-            &["amq.fanout", "amq.fanout", "amq.topic", "amq.match", "amq.other", "a"]
+        self.dice.name(if self.dice.one_in(3) {
+            &[
+                "amq.fanout",
+                "amq.fanout",
+                "amq.topic",
+                "amq.topic",
+                "amq.topic",
+                "amq.topic",
+                "amq.match",
+                "amq.other",
+                "a",
+            ]
         } else {
             &["x1", "x1", "x2", "x2", "x3"]
         })
@@ -141,7 +164,8 @@ impl Draw<'_> {
         if let Some(stored) = dice.choose(self.model.bindings.values()).filter(|_| dice.one_in(6)) {
             return stored.binding.clone();
         }
-        let argument = || match dice.pick(&["h", "i", "x-h", "x-match"]).to_owned() {
+        let argument = || match dice.pick(&["h", "i", "x-h", "x-match", WHEN_FULL]).to_owned() {
+            name if name == WHEN_FULL => (name, text(dice.pick(&["skip", "skip", "reject", "reject", "other"]))),
             name if name == "x-match" => (name, text(dice.pick(&["all", "any", "all-with-x", "any-with-x", "other"]))),
             name => (name, dice.pick(&[text("1"), text("1"), Value::Integer(1), Value::Void])),
         };

@@ -74,6 +74,7 @@ impl Model {
         self.review();
         self.remove_orphans();
         self.close_empty_accounts();
+        self.wake_for_letters();
         steps.push(self.step(Cause::EndOfEntry));
         steps.retain(|step| !step.events.is_empty() || !matches!(step.cause, Cause::Timers | Cause::EndOfEntry));
         self.check_progress();
@@ -198,6 +199,7 @@ impl Model {
             Command::ReassignClients { from, to, until } => self.reassign_clients(from, &to, until),
             Command::DeclareFeatureLevel { supported } => self.servers.declare(call.origin.replica_id, supported),
             Command::DeclareZone { zone } => self.servers.declare_zone(call.origin.replica_id, zone),
+            Command::DeclareKey(key) => self.servers.declare_key(call.origin.replica_id, key),
             Command::RaiseFeatureLevel { level } => self.raise_level(level),
             Command::TierMessages { log, object } => self.tier_messages(self.id_base.apply(log), object),
             Command::Tick => self.close_idle_producers(),

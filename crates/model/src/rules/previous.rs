@@ -9,4 +9,9 @@ impl Model {
     pub(crate) fn follows_previous_release(&self) -> bool {
         self.feature_level < FeatureLevel::V0_3
     }
+
+    /// Whether the rules of 0.3 for routes and their owners apply. Its traffic cannot avoid those either.
+    pub fn follows_release_0_3(&self) -> bool {
+        self.feature_level < FeatureLevel::V0_4
+    }
 }

@@ -6,8 +6,10 @@ use restante_proto::request::command::Command;
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::routing::RoutingChange;
 use restante_proto::security::access::AccessChange;
+use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{AccessKind, ErrorCode, Name, RequestId, limits};
 
+use crate::needs::{self, Need};
 use crate::state::{Owner, later, malformed, not_found};
 use crate::{Applied, Event, Model, RequestKey, Response, Work};
 
@@ -105,6 +107,17 @@ impl Model {
             && let Ok(client) = self.client(namespace, name)
         {
             self.usable_inbox(&call.actor, client)?;
+        }
+        if !self.follows_release_0_3() && !matches!(operation, Routing { connection: Some(_), .. }) {
+            for need in needs::operation(&operation) {
+                match need {
+                    Need::On(Action::Manage | Action::Consume, Kind::Queue, queue) => {
+                        self.check_exclusive_user(&call.actor, &queue)?
+                    }
+                    Need::Jobs(queue) => self.check_exclusive_user(&call.actor, &queue)?,
+                    _ => {}
+                }
+            }
         }
         match operation {
             Register { name, server } => return self.register(call, &name, &server),

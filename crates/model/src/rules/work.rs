@@ -120,7 +120,8 @@ impl Model {
         self.entry.work.stored += self.nodes.values().map(|node| node.rows()).sum::<u64>()
             + self.bindings.count()
             + self.exchanges.count()
-            + self.dead_letters.count();
+            + self.dead_letters.count()
+            + self.parked_letters.count();
         self.entry.work.commands = commands;
     }
 
@@ -170,6 +171,7 @@ impl Model {
                 (_, None) => self.require(work == Work::Cleanup, "only unfinished work is resumed"),
                 (Work::Review, _) => _ = self.entry.to_review.insert(id),
                 (Work::DeletedLetters, _) => self.discard_letters(id),
+                (Work::DeletedParkedLetters, _) => self.discard_parked(id),
                 (Work::Release, _) => self.release_remains(id),
                 (_, Some(Rest::Cancellation(rest))) => _ = self.drop_scheduled(rest),
                 (_, Some(Rest::After(roles, after))) => self.apply_quotas(roles, after),

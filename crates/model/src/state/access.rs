@@ -17,6 +17,8 @@ pub struct Namespace {
     pub name: Name,
     /// Its limits.
     pub quotas: NamespaceQuotas,
+    /// Whether its topics and `amq.topic` meet.
+    pub crosses_topics: bool,
     /// Its stored users.
     pub users: Table<Name, User>,
     /// When its users were deleted.
@@ -45,6 +47,7 @@ impl Namespace {
         Self {
             name,
             quotas,
+            crosses_topics: false,
             users,
             deleted_users,
             roles: built_in_roles(),

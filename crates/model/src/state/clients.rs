@@ -30,6 +30,8 @@ pub struct Producer {
     pub last: Sequence,
     /// The client has the publish acks up to this sequence.
     pub confirmed: Sequence,
+    /// The last send of a session whose rejection may close its connection.
+    pub held_behind: Sequence,
     /// The sends after `confirmed`.
     pub sends: Table<Sequence, SendRecord>,
     /// The index of the last delivery receipt.

@@ -18,6 +18,8 @@ pub struct Declared {
     pub owner: Owner,
     /// The further users who have declared it with a dead-letter exchange. Their permissions serve too.
     pub declarers: Vec<restante_proto::security::auth::Actor>,
+    /// The users who have stated the override of its dead-letter route, if it has one. The route then acts only for them.
+    pub editors: Vec<restante_proto::security::auth::Actor>,
     /// The connection with which it ends.
     pub exclusive_to: Option<ConnectionId>,
     /// Whether it has lost the connection or the last consumer with which it ends.

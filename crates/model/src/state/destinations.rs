@@ -9,6 +9,7 @@ use restante_proto::messaging::retention::Retention;
 use restante_proto::messaging::sharing::{Address, InboxSettings, WhenFull};
 use restante_proto::queue::{QueueSetting, QueueSettings, RetryPolicy};
 use restante_proto::request::query::Counters;
+use restante_proto::security::auth::Actor;
 use restante_proto::security::permission::Kind;
 use restante_proto::wire::client::Delivery;
 use restante_proto::{ConsumerId, Epoch, Id, MessageId, Name, NamespaceId, Offset, Time};
@@ -41,6 +42,8 @@ pub struct Destination {
     pub account: Owner,
     /// Who chose its dead-letter queue, unless that is the default one.
     pub routed_by: Option<Owner>,
+    /// The users who have repeated that choice.
+    pub route_co_owners: Vec<Actor>,
     /// Its kind.
     pub role: Role,
     /// Its name.
@@ -81,6 +84,8 @@ pub struct Subscribed {
     pub when_full: WhenFull,
     /// Who made it, or the namespace for a shared group.
     pub by: Owner,
+    /// The users who have repeated it.
+    pub co_owners: Vec<Actor>,
     /// Whether a session has made it.
     pub is_of_session: bool,
     /// Whether that session receives at QoS 0.

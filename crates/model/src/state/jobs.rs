@@ -95,8 +95,12 @@ impl Bucket {
 pub struct StoredSchedule {
     /// Its name in the namespace of its owner.
     pub name: Name,
-    /// Who last defined it. It sends with the permissions that this user has at the time.
+    /// Its first owner, whose account it is charged to.
     pub owner: Owner,
+    /// The further users who have repeated or edited it.
+    pub co_owners: Vec<restante_proto::security::auth::Actor>,
+    /// The owners who have stated its message and its destination since those were edited, or none if it sends for all owners.
+    pub editors: Vec<restante_proto::security::auth::Actor>,
     /// Who created it, and the definition that this user last declared without a release.
     pub creator: (Owner, Option<Schedule>),
     /// The release that last declared it, with that definition, unless a later one has omitted it.

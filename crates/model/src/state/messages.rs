@@ -152,6 +152,19 @@ pub struct WaitingLetter {
     pub reason: DeathReason,
 }
 
+/// The copy of a routed dead letter that waits for one target.
+#[derive(Debug, Clone)]
+pub struct ParkedLetter {
+    /// The copy, with its route to the target.
+    pub stored: Stored,
+    /// Whether it has been in the target before.
+    pub returns: bool,
+    /// Whether it has named the target on the default exchange.
+    pub is_named: bool,
+    /// The index of the entry that has routed it.
+    pub routed_in: u64,
+}
+
 /// A job's part in the concurrency limit of its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Slot {

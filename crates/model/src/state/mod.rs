@@ -10,6 +10,7 @@ mod messages;
 mod relations;
 mod work;
 
+use restante_proto::security::auth::KeyFingerprint;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -86,6 +87,8 @@ pub struct Model {
     pub scheduled: Table<u64, Delayed>,
     /// The dead letters that are yet to be routed, by the log of their queue and a running number.
     pub dead_letters: Table<(u64, u64), WaitingLetter>,
+    /// The routed dead letters that wait, by the logs of their queue and their target, and by their running number.
+    pub parked_letters: Table<(u64, u64, u64), ParkedLetter>,
     /// The jobs that are unique, wait for others or are waited for.
     pub nodes: Table<JobKey, Node>,
     /// The jobs whose verdict is yet to reach their dependents, from the one with this id on.
@@ -167,6 +170,8 @@ pub struct Servers {
     pub max_voters: VoterCount,
     /// The servers that were ever removed.
     pub removed: Table<Name, ()>,
+    /// The keys that each server has declared, oldest first.
+    pub keys: Table<Name, Vec<KeyFingerprint>>,
     /// Every disk that has joined.
     pub disks: Table<RequestId, ReplicaId>,
     /// The disks that were replaced or removed.

@@ -68,6 +68,14 @@ impl Log {
         log
     }
 
+    /// Like [`Self::new`], after an upgrade to release 0.4.
+    pub fn upgraded() -> Self {
+        let mut log = Self::new();
+        log.apply(&Command::DeclareFeatureLevel { supported: FeatureLevel::V0_4 }, &[]);
+        log.apply(&Command::RaiseFeatureLevel { level: FeatureLevel::V0_4 }, &[]);
+        log
+    }
+
     pub fn with_budget(rows: u64) -> Self {
         let mut log = Self::new();
         log.state.set_work_limits(WorkLimits::capped_at(rows));

@@ -5,6 +5,7 @@ mod connections;
 mod exchanges;
 mod fixture;
 mod queue_rules;
+mod routes;
 
 /// `differential.rs` checks many more.
 #[test]

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use litemap::LiteMap;
 use mqtt_proto::v5::{self, VarByteInt};
-use mqtt_proto::{Pid, QoS, QosPid};
+use mqtt_proto::{Pid, Protocol, QoS, QosPid};
 use restante_proto::messaging::mqtt_topic::is_reserved;
 use restante_proto::messaging::session::{Copies, SessionState, Source};
 use restante_proto::messaging::sharing::Address;
@@ -42,6 +42,9 @@ pub(super) const OUTPUT_BYTES_MAX: usize = 64 << 10;
 const SENT_PER_CALL_MAX: usize = 1024;
 /// A message is claimed only while fewer than this many are on their way to the client.
 const CLAIMS_MAX: usize = 64;
+/// Maximum number of unfinished QoS 2 messages for an MQTT 3 client, which cannot state a Receive Maximum. A Mosquitto bridge
+/// (2.0.20, 2.1.2) holds 20 by default, and acks and drops the others.
+const MQTT_3_QOS_2_WINDOW: usize = 20;
 
 /// Where a message is, and so how it is acked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,6 +93,9 @@ pub(super) struct Outbound {
     pub epoch: Epoch,
     /// The client's Receive Maximum, or our own lower limit.
     pub window: usize,
+    /// How many of the messages in the window may be at QoS 2, and how many are.
+    qos_2_window: usize,
+    qos_2_in_flight: usize,
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
     pub relayed: RelayedQueue,
@@ -138,6 +144,8 @@ impl Outbound {
             registration: state.registration,
             epoch: state.epoch,
             window,
+            qos_2_window: if output.protocol == Protocol::V500 { window } else { window.min(MQTT_3_QOS_2_WINDOW) },
+            qos_2_in_flight: state.releasing.len(),
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             relayed: RelayedQueue::default(),
@@ -307,6 +315,7 @@ impl Outbound {
                 self.to_claim.push_back((consumer, tag));
                 return true;
             }
+            (QoS::Level2, _) if self.qos_2_in_flight >= self.qos_2_window => return false,
             (qos, _) => match self.free_id(place, waiting.copy.map_or(0, |(_, following)| following)) {
                 None => return false,
                 Some(id) if qos == QoS::Level1 => QosPid::Level1(id),
@@ -338,7 +347,7 @@ impl Outbound {
         // The copies at QoS 2 come last, because they keep their places in the window until all are received. For the
         // same reason, no more than the window holds can be at QoS 2.
         options.sort_unstable_by_key(|it| (it.qos.min(qos), it.id));
-        options.iter_mut().rev().skip(self.window).for_each(|it| it.qos = it.qos.min(QoS::Level1));
+        options.iter_mut().rev().skip(self.qos_2_window).for_each(|it| it.qos = it.qos.min(QoS::Level1));
         self.copying.insert(message.delivery.offset, Copying { open: options.len(), received: Vec::new() });
         self.waiting_bytes += options.len() * message.content.len();
         for (following, options) in (0..).zip(options.into_iter().rev()) {
@@ -426,6 +435,7 @@ impl Outbound {
         match (qos_pid, place) {
             (QosPid::Level2(id), Place::Inbox(offset)) => {
                 self.in_flight.insert(id.value(), Flight::AwaitingPubrec(offset));
+                self.qos_2_in_flight += 1;
             }
             (QosPid::Level1(id), _) => _ = self.in_flight.insert(id.value(), Flight::AwaitingPuback(place)),
             _ => _ = self.finish(place, None),
@@ -489,6 +499,7 @@ impl Outbound {
         match self.in_flight.get(&id) {
             Some(&Flight::AwaitingPubrec(offset)) if ack.reason_code as u8 >= 0x80 => {
                 self.in_flight.remove(&id);
+                self.qos_2_in_flight -= 1;
                 self.finish(Place::Inbox(offset), None);
             }
             Some(&Flight::AwaitingPubrec(offset)) => {
@@ -503,6 +514,7 @@ impl Outbound {
     pub fn on_pubcomp(&mut self, id: Pid) {
         if self.in_flight.get(&id.value()) == Some(&Flight::AwaitingPubcomp) {
             self.in_flight.remove(&id.value());
+            self.qos_2_in_flight -= 1;
             self.completing.insert(id.value());
             self.completed.push(id.value());
         }
@@ -522,7 +534,9 @@ impl Outbound {
     /// The next message to claim, if the client has room for it. Claiming frees the lease, so without this limit a
     /// member would move the whole queue into its inbox.
     pub fn next_claim(&mut self) -> Option<(Source, ConsumerId, Tag)> {
-        while self.in_flight.len() + self.waiting.len() + self.claiming < self.window.min(CLAIMS_MAX) {
+        while self.in_flight.len() + self.waiting.len() + self.claiming
+            < self.window.min(self.qos_2_window).min(CLAIMS_MAX)
+        {
             let (consumer, tag) = self.to_claim.pop_front()?;
             if let Some(shared) = self.consumers.get_mut(&consumer) {
                 shared.leases.stop_renewing(tag);

@@ -214,6 +214,9 @@ pub struct ScheduleInfo {
     pub status: ScheduleStatus,
     /// The next occurrences, by the zone data of the answering server. Empty if it is paused.
     pub next: Vec<Timestamp>,
+    /// The users who have created, repeated or edited it.
+    #[serde(default, with = "crate::release::v0_4")]
+    pub owners: Vec<crate::security::ownership::ObjectOwner>,
 }
 
 /// What the leader has found due in one schedule.

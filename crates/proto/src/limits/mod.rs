@@ -121,6 +121,11 @@ pub const SCHEDULED_MAX: u32 = 16_384;
 pub const POSTPONE_MS: (u64, u64) = (1000, 60_000);
 /// The shortest and the longest wait before a dead letter is offered to a full queue again, in milliseconds.
 pub const DEAD_LETTER_RETRY_MS: (u64, u64) = (10, 1000);
+/// From feature level 4, the upper bound that replaces that of [`DEAD_LETTER_RETRY_MS`]. A dead letter then backs off only if it has
+/// more targets than the limits on fan-out or storage allow.
+pub const DEAD_LETTER_BACKOFF_MS_MAX: u64 = 30_000;
+/// Maximum number of objects that one step hands over to another user.
+pub const HANDED_OVER_MAX: usize = 64;
 /// Maximum number of reply inboxes in the cluster. They do not count against the client quota.
 pub const REPLY_INBOXES_MAX: u64 = 65_536;
 /// Maximum number of reply inboxes per requester name: one per open requester or waiting HTTP request.
@@ -267,6 +272,8 @@ pub const REQUEST_RETRY_MS: u64 = REQUEST_WINDOW_MS - 10 * 60 * 1000;
 pub const REQUEST_RESULTS_MAX: u64 = 10_000_000;
 /// Maximum number of servers in a cluster, and of addresses that a client remembers.
 pub const SERVERS_MAX: usize = 64;
+/// The number of keys that the cluster remembers for each server, in order to reject them after its removal.
+pub const SERVER_KEYS_MAX: usize = 8;
 /// Default time after which a non-voter replaces a lost voter. It outlasts a reboot or an upgrade.
 pub const VOTER_TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 

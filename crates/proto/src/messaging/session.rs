@@ -160,6 +160,12 @@ pub fn is_at_most_once(content: &[u8]) -> bool {
     matches!(crate::wire::frame::take::<u32>(content), Ok((1.., headers)) if headers.starts_with(b"\x08mqtt-qos\x010"))
 }
 
+/// Whether the MQTT adapter may close a connection because the message with this `content` is rejected. It drops a message
+/// at QoS 0 that finds no room or no recipient.
+pub fn may_close_connection(rejection: crate::SendRejection, content: &[u8]) -> bool {
+    rejection == crate::SendRejection::PermissionDenied || !is_at_most_once(content)
+}
+
 /// The plain filters that stand for `filter`: itself, and if `includes_parent` is set, itself without a final `.>`.
 pub fn plain_filters(filter: &str, includes_parent: bool) -> impl Iterator<Item = &str> {
     std::iter::once(filter).chain(filter.strip_suffix(".>").filter(|parent| includes_parent && !parent.is_empty()))

@@ -388,7 +388,7 @@ impl<'de> Deserialize<'de> for SendOptions {
 
 /// What a publish does if a subscription's inbox or queue is full. If several subscriptions of one subscriber match,
 /// `Reject` wins.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum WhenFull {

@@ -80,6 +80,11 @@ macro_rules! with_queue_settings {
                 PrivateJobs(bool) private_jobs: Switch = false, private_jobs,
                     ["private-jobs" "Show a user who may only send just its own jobs and results: `true` or `false` [initially: true]"]
                     added "crate::release::v0_3";
+                /// The task that workers run for a message without the header `task`, such as a reading from a topic. It is called
+                /// with the message's payload and topic. Unset by default.
+                DefaultTask(Option<Name>) default_task: Task = None, default_task,
+                    ["default-task" "Run this task for messages that name none, with their payload and topic, or `none` [initially: none]"]
+                    added "crate::release::v0_4";
             ]
         }
     };
@@ -120,6 +125,8 @@ pub enum Kind {
     Switch(fn(bool) -> QueueSetting),
     /// A rate limit, or unset for none.
     Rate(fn(Option<RateLimit>) -> QueueSetting),
+    /// The name of a task, or unset for none.
+    Task(fn(Option<Name>) -> QueueSetting),
 }
 
 /// A row of the table, for code that treats all settings of a [`Kind`] alike.
@@ -137,6 +144,12 @@ pub struct Declaration {
     pub description: &'static str,
 }
 
+/// A decoded name may be as long as a topic's, which that of a task may not.
+fn check_task(task: Option<Name>) -> Result<Option<Name>, ErrorCode> {
+    let checked = task.as_deref().map_or(Ok(()), Name::check);
+    checked.map(|()| task).map_err(|bad| ErrorCode::InvalidSetting(format!("the default task is invalid: {bad}")))
+}
+
 /// Checks a value by the rule of its kind.
 macro_rules! check {
     (Lease, $name:expr, $value:expr) => {
@@ -144,6 +157,9 @@ macro_rules! check {
     };
     (Rate, $name:expr, $value:expr) => {
         $value.map(RateLimit::check).transpose()?
+    };
+    (Task, $name:expr, $value:expr) => {
+        check_task($value)?
     };
     (Delay, $name:expr, $value:expr) => {
         $value
@@ -212,7 +228,7 @@ macro_rules! define {
                         RetrySetting::JitterPercent(_) => RetrySetting::JitterPercent(self.retry.jitter_percent),
                         RetrySetting::DeadLetterQueue(_) => RetrySetting::DeadLetterQueue(self.retry.dead_letter_queue.clone()),
                     }),
-                    $($(QueueSetting::$variant(_) => QueueSetting::$variant(self.$field),)*)*
+                    $($(QueueSetting::$variant(_) => QueueSetting::$variant(self.$field.to_owned()),)*)*
                 }
             }
 

@@ -63,6 +63,11 @@ impl Release {
             ("Operation" | "Outcome" | "Query" | "Answer" | "ErrorCode", "Routing") => Self::V0_3,
             ("Target", "Exchange") | ("ConsumerSource", "Bound") | ("SendFailure", "Blocked") => Self::V0_3,
             ("SendRejection", "NoSuchExchange" | "InternalExchange" | "LengthLimit" | "LargerThanQueue") => Self::V0_3,
+            ("AccessChange", "SetTopicCrossing" | "HandOver") | ("AccessQuery" | "AccessAnswer", "Objects") => {
+                Self::V0_4
+            }
+            ("Command", "DeclareKey") | ("PeerRejection", "RemovedCertificate") => Self::V0_4,
+            ("QueueSetting", "DefaultTask") | ("Sweep", "DeletedParkedLetters") => Self::V0_4,
             _ => Self::V0_2,
         }
     }

@@ -256,6 +256,9 @@ pub enum Command<'a> {
         /// The object, which is durable.
         object: TieredObject,
     },
+    /// Records the key of the certificate that the proposing server shows to its peers, so that they can reject it once the
+    /// server is removed. Has no reply.
+    DeclareKey(crate::security::auth::KeyFingerprint),
 }
 
 impl<'a> Command<'a> {
@@ -387,6 +390,7 @@ impl<'a> Command<'a> {
             | Command::ConsumerLost { .. }
             | Command::DeclareFeatureLevel { .. }
             | Command::DeclareZone { .. }
+            | Command::DeclareKey(_)
             | Command::RaiseFeatureLevel { .. }
             | Command::ActAs(_)
             | Command::DenySends { .. }
@@ -419,6 +423,10 @@ pub const MESSAGE_GROUP: &str = "message-group";
 
 /// Header that names a job's task.
 pub const TASK: &str = "task";
+
+/// Header that a server adds when it leases a message without a [`TASK`] from a queue that has a default task. A worker calls
+/// that task with the message's payload and topic. It is not stored, and consumers over MQTT and AMQP do not get it.
+pub const DEFAULT_TASK: &str = "default-task";
 
 /// Splits a message's content into its [`TASK`], if that is a valid [name](crate::Name), and its payload.
 #[inline]

@@ -84,7 +84,8 @@ pub enum Operation {
         /// The last offset to move, or `None` for the end of the queue.
         up_to: Option<Offset>,
     },
-    /// Subscribes an inbox or a queue to a topic or a filter, or changes the policy of that subscription.
+    /// Subscribes an inbox or a queue to a topic or a filter. If that subscription exists, it gets the policy, and the caller
+    /// becomes one more of its owners.
     Subscribe {
         /// An inbox or a queue.
         subscriber: Address,
@@ -265,7 +266,9 @@ pub enum Operation {
         /// The job's id, or `None` for all jobs that are retrying.
         job: Option<MessageId>,
     },
-    /// Creates or replaces a schedule, which then acts for the caller. Returns [`Outcome::Created`] or [`Outcome::Done`].
+    /// Creates or replaces a schedule, and makes the caller one of its owners. A changed message or destination is sent only for
+    /// the users who have stated it since. Returns [`Outcome::Created`] or [`Outcome::Done`].
+    ///
     /// An application can do this at every start: the schedule stays paused if it is, and keeps its place unless its
     /// timing changes.
     PutSchedule {
@@ -318,7 +321,8 @@ pub enum Operation {
     },
     /// Changes exchanges, bindings, declared queues or connections. Returns [`Outcome::Routing`].
     Routing {
-        /// The caller's open connection, or `None` for an operator, who may also bind, purge and delete an exclusive queue.
+        /// The caller's open connection, or `None` for an operator. The creator of an exclusive queue and administrators can
+        /// thus bind, purge and delete it.
         connection: Option<ConnectionId>,
         /// The change.
         change: Box<RoutingChange>,
@@ -727,10 +731,12 @@ fn check_access_change(checker: &mut dyn Authorizer, change: &AccessChange) -> R
         | AccessChange::DeleteUser { .. }
         | AccessChange::CreateRole { .. }
         | AccessChange::UpdateRole { .. }
-        | AccessChange::DeleteRole { .. } => checker.require(Need::Admin),
+        | AccessChange::DeleteRole { .. }
+        | AccessChange::HandOver { .. } => checker.require(Need::Admin),
         AccessChange::RevokeToken { token } => checker.require(Need::TokenUser(*token)),
         AccessChange::CreateNamespace { .. }
         | AccessChange::UpdateNamespace { .. }
+        | AccessChange::SetTopicCrossing { .. }
         | AccessChange::DeleteNamespace { .. } => checker.require(Need::ClusterAdmin),
         // A hash or a login that a client chose could stand for anyone.
         AccessChange::SetPasswordHash { .. }
@@ -769,7 +775,12 @@ fn validate_access_change(change: &AccessChange) -> Result<(), ErrorCode> {
                 limits::DESCRIPTION_BYTES_MAX
             )))
         }
+        AccessChange::HandOver { objects, .. } if objects.len() > limits::HANDED_OVER_MAX => {
+            Err(ErrorCode::Malformed(format!("one step hands over at most {} objects", limits::HANDED_OVER_MAX)))
+        }
         AccessChange::AddToken { .. }
+        | AccessChange::HandOver { .. }
+        | AccessChange::SetTopicCrossing { .. }
         | AccessChange::DeleteUser { .. }
         | AccessChange::DeleteRole { .. }
         | AccessChange::RevokeToken { .. }

@@ -20,6 +20,7 @@ use crate::monitoring::overview::{Overview, OverviewQuery};
 use crate::queue::{QueueSettings, RetryPolicy};
 use crate::routing::{RoutingAnswer, RoutingQuery};
 use crate::security::access::{AccessAnswer, AccessQuery};
+use crate::security::ownership::ObjectOwner;
 use crate::time::Timestamp;
 use crate::types::{ConsumerId, Id, MessageId, Name, Offset, Quotas, RegistrationId};
 use crate::wire::client::{ClientInfo, PresenceEvent, Subscriber, TopicInfo};
@@ -691,9 +692,11 @@ pub struct Subscription {
     pub filter: Name,
     /// What a publish does if the subscriber is full.
     pub when_full: WhenFull,
-    /// Whether it is passed over, because the user who made it may still consume from the subscriber, but may no longer
-    /// subscribe to the filter. The messages count as skipped.
+    /// Whether it is passed over, because none of its owners may subscribe to the filter. The messages count as skipped.
     pub suspended: bool,
+    /// The users who have made or repeated it.
+    #[serde(default, with = "crate::release::v0_4")]
+    pub owners: Vec<ObjectOwner>,
 }
 
 /// A named cursor of a retained topic.

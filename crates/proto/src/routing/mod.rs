@@ -10,6 +10,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::arguments::{Arguments, QueueRules, Value};
 pub use self::rules::check_publish;
+use crate::messaging::sharing::WhenFull;
+use crate::messaging::topic::is_topic;
+use crate::release::v0_4;
+use crate::security::ownership::ObjectOwner;
 use crate::security::permission::Kind;
 use crate::time::Timestamp;
 use crate::types::{ConsumerId, Id, Name};
@@ -29,8 +33,29 @@ pub const BUILT_IN_EXCHANGES: [(&str, ExchangeKind); 5] = [
     ("amq.fanout", ExchangeKind::Fanout),
     ("amq.headers", ExchangeKind::Headers),
     ("amq.match", ExchangeKind::Headers),
-    ("amq.topic", ExchangeKind::Topic),
+    (TOPIC_EXCHANGE, ExchangeKind::Topic),
 ];
+/// The exchange that meets the topics. The name of a topic is its routing key there.
+pub const TOPIC_EXCHANGE: &str = "amq.topic";
+/// The argument of a binding that says what a publish does if its target is full: `skip` or `reject`.
+pub const WHEN_FULL: &str = "x-when-full";
+
+/// Whether `name` is a topic whose messages can cross to or from [`TOPIC_EXCHANGE`]. One that starts with `$` never does.
+#[inline]
+pub fn can_cross(name: &str) -> bool {
+    !name.starts_with('$') && is_topic(name)
+}
+
+/// The ways in which the broker passes a message on for a user.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RouteKind {
+    /// From a topic to an inbox or a queue.
+    Subscription,
+    /// From an exchange to a queue.
+    Binding,
+    /// From a queue, through its dead-letter exchange, to other queues.
+    DeadLetter,
+}
 
 /// Whether `queue` starts with [`REPLY_QUEUE_PREFIX`].
 #[inline]
@@ -124,8 +149,22 @@ pub struct Binding {
     pub target: BindingTarget,
     /// The routing key or pattern: 0 to 255 bytes.
     pub key: String,
-    /// The headers to match, and `x-match`. Only a headers exchange reads them.
+    /// [`WHEN_FULL`], and for a headers exchange `x-match` and the headers to match.
     pub arguments: Arguments,
+}
+
+impl Binding {
+    /// The policy that its [`WHEN_FULL`] argument asks for.
+    ///
+    /// # Errors
+    /// [`RoutingError::InvalidArgument`] for an unknown value.
+    pub fn when_full(&self) -> Result<Option<WhenFull>, RoutingError> {
+        let parse = |value: &Value| {
+            let policy = [WhenFull::Skip, WhenFull::Reject].into_iter().find(|it| value.as_text() == Some(it.name()));
+            policy.ok_or_else(|| arguments::invalid(WHEN_FULL, "it must be skip or reject"))
+        };
+        self.arguments.get(WHEN_FULL).map(parse).transpose()
+    }
 }
 
 /// The properties of a declared queue, which every declaration must repeat.
@@ -368,6 +407,9 @@ pub struct BindingInfo {
     pub owner: Option<Name>,
     /// Whether it matches nothing, because its owner has lost a permission.
     pub is_suspended: bool,
+    /// All users who have added it.
+    #[serde(default, with = "v0_4")]
+    pub owners: Vec<ObjectOwner>,
 }
 
 /// A queue as an AMQP client sees it.
@@ -385,8 +427,14 @@ pub struct DeclaredQueueInfo {
     pub messages: u64,
     /// Number of consumers.
     pub consumers: u32,
-    /// Number of its dead letters that are yet to be routed.
+    /// Number of its dead letters that are yet to be routed. One that waits for several targets counts once for each.
     pub waiting_dead_letters: u64,
+    /// The users for whom its dead-letter exchange acts, if it has one.
+    #[serde(default, with = "v0_4")]
+    pub route_owners: Vec<ObjectOwner>,
+    /// The first few queues for which dead letters wait, with their numbers.
+    #[serde(default, with = "v0_4")]
+    pub waiting_for: Vec<(Name, u64)>,
 }
 
 /// A connection in a listing.

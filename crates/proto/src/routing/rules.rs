@@ -5,6 +5,7 @@ use super::{
     Arguments, Binding, BindingTarget, ConnectionId, RoutingChange, RoutingError, RoutingQuery, Value, is_reply_queue,
 };
 use crate::limits;
+use crate::messaging::sharing::WhenFull;
 use crate::request::operation::Admission;
 use crate::security::permission::{Action, Authorizer, Grants, Kind, Need, not_for_clients};
 use crate::types::{ErrorCode, Name, NameKind};
@@ -107,13 +108,18 @@ impl RoutingChange {
                 })
             }
             Self::DeleteExchange { name, .. } => checker.require(Need::On(Action::Manage, Kind::Exchange, name)),
+            Self::Bind(binding) if binding.when_full() == Ok(Some(WhenFull::Reject)) => {
+                check_binding(checker, binding)?;
+                checker.require(Need::On(Action::Manage, Kind::Exchange, &binding.source))
+            }
             Self::Bind(binding) | Self::Unbind(binding) => check_binding(checker, binding),
             Self::DeclareQueue { name, declaration }
                 if is_own(name)
                     && declaration.exclusive
                     && !declaration.arguments.contains_key(DEAD_LETTER_EXCHANGE) =>
             {
-                Ok(())
+                // A reply queue is stored like any other, so it is only for users who can send a request.
+                checker.require(Need::AnyDestination)
             }
             Self::DeclareQueue { name, declaration } => check_queue_arguments(checker, name, &declaration.arguments),
             Self::OverrideArguments { name, overrides } => check_queue_arguments(checker, name, overrides),

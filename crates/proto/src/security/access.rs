@@ -4,8 +4,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::release::v0_4;
 use crate::request::query::Page;
 use crate::security::auth::{Login, TokenHash, TokenId};
+use crate::security::ownership::{Ownership, SharedObject};
 use crate::security::permission::Permission;
 use crate::time::Timestamp;
 use crate::types::Name;
@@ -128,6 +130,23 @@ pub enum AccessChange {
         /// A hash in one of the formats of [`crate::security::password_hash`].
         hash: String,
     },
+    /// Turns the crossing between the topics of a namespace and its exchange `amq.topic` on or off.
+    SetTopicCrossing {
+        /// The namespace's name.
+        namespace: Name,
+        /// `true` to turn it on.
+        enabled: bool,
+    },
+    /// Puts one user in the place of another among the owners of some objects: all of them, or none. It is rejected if an object
+    /// would then have no owner for whom it may act. An object that is missing, or that `from` does not own, is left alone.
+    HandOver {
+        /// The name of the present owner, who may be disabled or deleted.
+        from: Name,
+        /// The name of a stored user.
+        to: Name,
+        /// At most [`HANDED_OVER_MAX`](crate::limits::HANDED_OVER_MAX) objects.
+        objects: Vec<SharedObject>,
+    },
 }
 
 /// A change to a set.
@@ -235,6 +254,15 @@ pub enum AccessQuery {
         /// A hash in one of the formats of [`crate::security::password_hash`].
         hash: String,
     },
+    /// Lists shared objects with their owners, in the order of [`SharedObject`].
+    Objects {
+        /// Only those that a user of this name owns.
+        user: Option<Name>,
+        /// Start after this object.
+        after: Option<SharedObject>,
+        /// Maximum number of results. A page has at most [`HANDED_OVER_MAX`](crate::limits::HANDED_OVER_MAX).
+        limit: u32,
+    },
 }
 
 /// The answer to an [`AccessQuery`].
@@ -258,6 +286,8 @@ pub enum AccessAnswer {
     Identity(Identity),
     /// Whether the user has the permission, or the hash.
     Check(bool),
+    /// A page of shared objects.
+    Objects(Page<Ownership>),
 }
 
 /// A stored user.
@@ -329,6 +359,10 @@ pub struct NamespaceInfo {
     pub topics: u64,
     /// Number of stored users.
     pub users: u64,
+    /// Whether a publish to a topic also reaches the bindings of `amq.topic`, and the reverse. It is on in a new namespace, and off
+    /// in one from before release 0.4.
+    #[serde(default, with = "v0_4")]
+    pub crosses_topics: bool,
 }
 
 /// Who a caller is.

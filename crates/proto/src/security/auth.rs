@@ -216,6 +216,12 @@ pub struct Login {
     pub expires_at: Option<Timestamp>,
 }
 
+/// The SHA-256 hash of a certificate's public key, in its DER form (`SubjectPublicKeyInfo`).
+pub type KeyFingerprint = [u8; 32];
+
+/// The description of the API tokens that `restante login` creates. They stand for the user's password.
+pub const LOGIN_TOKEN_DESCRIPTION: &str = "restante login";
+
 /// The credential behind a [`Login`]. Disabling the user ends every kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Proof {
@@ -226,7 +232,7 @@ pub enum Proof {
         /// The id of the command that set the password.
         generation: u64,
     },
-    /// A client certificate. The login ends when the user is deleted.
+    /// A client certificate, or a listener that admits anonymous clients. The login ends when the user is deleted.
     Certificate,
     /// A JWT.
     Jwt,

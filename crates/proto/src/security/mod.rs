@@ -2,5 +2,6 @@
 
 pub mod access;
 pub mod auth;
+pub mod ownership;
 pub mod password_hash;
 pub mod permission;

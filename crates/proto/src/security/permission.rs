@@ -430,6 +430,16 @@ impl Grants {
         self.monitors_cluster || self.is_cluster_admin()
     }
 
+    /// Whether the actor may send or publish to anything.
+    pub fn has_destination(&self) -> bool {
+        let sends = [Action::Send, Action::Publish].into_iter();
+        self.is_admin
+            || sends
+                .flat_map(|action| action.kinds().iter().flat_map(move |kind| self.rules_for(action, *kind)))
+                .next()
+                .is_some()
+    }
+
     /// Whether the actor has [`Permission::KeepSessions`].
     pub fn keeps_sessions(&self) -> bool {
         self.keeps_sessions || self.is_admin
@@ -588,6 +598,8 @@ pub enum Need<'a> {
     OnAllClients(Action),
     /// A permission on all queues.
     OnAllQueues(Action),
+    /// `send` or `publish` on anything. A denial names `send` on all queues.
+    AnyDestination,
     /// The right to send under this name.
     Sender(&'a str),
     /// [`Self::Sender`] for the name of this producer, if it is the caller's.

@@ -296,6 +296,15 @@ pub enum PeerRejection {
         /// The shard in the sender's hello.
         shard: ShardId,
     },
+    /// The sender's certificate is that of a removed server.
+    #[error(
+        "the certificate belongs to server {server}, which was removed from the cluster; use another certificate, or add \
+         {server} again with `restante server add`"
+    )]
+    RemovedCertificate {
+        /// The removed server.
+        server: Name,
+    },
 }
 
 /// A request from a server that has no replica id yet.

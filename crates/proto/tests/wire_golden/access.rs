@@ -1,5 +1,6 @@
 //! Goldens of credentials, and of changes to and reads of access control.
 
+use restante_proto::security::ownership::{ObjectOwner, Ownership, SharedObject};
 use std::sync::Arc;
 
 use restante_proto::request::query::Page;
@@ -71,9 +72,23 @@ goldens!(failures, "auth-failures.hex", AuthFailure:
     ]
 );
 
+fn shared_objects() -> Vec<SharedObject> {
+    let queue = || restante_proto::messaging::sharing::Address::Queue(name("jobs"));
+    vec![
+        SharedObject::Subscription { subscriber: queue(), filter: name("events") },
+        SharedObject::Binding(crate::routing::binding()),
+        SharedObject::Schedule(name("nightly")),
+        SharedObject::DeadLetterQueue(queue()),
+        SharedObject::DeadLetterExchange(name("jobs")),
+        SharedObject::Exchange(name("orders")),
+        SharedObject::Queue(name("jobs")),
+        SharedObject::Topic(name("events")),
+    ]
+}
+
 goldens!(changes, "access-changes.hex", AccessChange:
     CreateUser, UpdateUser, DeleteUser, CreateRole, UpdateRole, DeleteRole, RevokeToken, CreateNamespace,
-    UpdateNamespace, DeleteNamespace, SetPasswordHash, AddToken, InstallAdminToken, ImportUser, ImportPassword;
+    UpdateNamespace, DeleteNamespace, SetPasswordHash, AddToken, InstallAdminToken, ImportUser, ImportPassword, SetTopicCrossing, HandOver;
     [
         AccessChange::CreateUser { user: name("alice"), roles: vec![name("app")] },
         AccessChange::UpdateUser { user: name("alice"), roles: Some(ListChange::Replace(vec![])), disabled: Some(true) },
@@ -102,10 +117,13 @@ goldens!(changes, "access-changes.hex", AccessChange:
         AccessChange::InstallAdminToken { hash: HASH },
         AccessChange::ImportUser { user: name("alice"), roles: vec![name("app")], hash: "$7$".to_owned() },
         AccessChange::ImportPassword { user: name("alice"), hash: "$7$".to_owned() },
+        AccessChange::SetTopicCrossing { namespace: name("acme"), enabled: true },
+        AccessChange::HandOver { from: name("alice"), to: name("bob"), objects: shared_objects() },
     ]
 );
 
-goldens!(queries, "access-queries.hex", AccessQuery: Users, User, Roles, Role, Tokens, Namespaces, Namespace, Identity, Check, HasPasswordHash; [
+goldens!(queries, "access-queries.hex", AccessQuery: Users, User, Roles, Role, Tokens, Namespaces, Namespace, Identity, Check, HasPasswordHash, Objects; [
+    AccessQuery::Objects { user: Some(name("alice")), after: shared_objects().pop(), limit: 300 },
     AccessQuery::Users { after: Some(name("alice")), limit: 300 },
     AccessQuery::User(name("alice")),
     AccessQuery::Roles { after: Some(name("app")), limit: 300 },
@@ -118,13 +136,14 @@ goldens!(queries, "access-queries.hex", AccessQuery: Users, User, Roles, Role, T
     AccessQuery::HasPasswordHash { user: name("alice"), hash: "$7$".to_owned() },
 ]);
 
-goldens!(answers, "access-answers.hex", AccessAnswer: Users, User, Roles, Role, Tokens, Namespaces, Namespace, Identity, Check; {
+goldens!(answers, "access-answers.hex", AccessAnswer: Users, User, Roles, Role, Tokens, Namespaces, Namespace, Identity, Check, Objects; {
     let roles = vec![name("app")];
     let user = UserInfo { name: name("alice"), roles: roles.clone(), disabled: false, has_password: true, created_at: INSTANT };
     let role = RoleInfo { name: name("ops"), permissions: permissions(), built_in: true };
     let token = TokenInfo { id: TOKEN, user: name("alice"), description: "ci".to_owned(), created_at: INSTANT, expires_at: None };
     let quotas = NamespaceQuotas { storage_bytes: Some(1), connections: Some(2), messages_per_second: Some(3) };
-    let namespace = NamespaceInfo { name: name("acme"), quotas, stored_bytes: 4, clients: 5, queues: 6, topics: 7, users: 8 };
+    let namespace = NamespaceInfo { name: name("acme"), quotas, stored_bytes: 4, clients: 5, queues: 6, topics: 7, users: 8, crosses_topics: false };
+    let owners = vec![ObjectOwner { user: Some(name("alice")), is_active: true }];
     let identity = Identity { user: Some(name("alice")), namespace: name("acme"), roles, permissions: vec!["admin".to_owned()], monitors_cluster: true, administers_cluster: false };
     [
         AccessAnswer::Users(page(user.clone())),
@@ -133,7 +152,9 @@ goldens!(answers, "access-answers.hex", AccessAnswer: Users, User, Roles, Role, 
         AccessAnswer::Role(role),
         AccessAnswer::Tokens(page(token)),
         AccessAnswer::Namespaces(page(namespace.clone())),
-        AccessAnswer::Namespace(namespace),
+        AccessAnswer::Namespace(namespace.clone()),
+        AccessAnswer::Namespace(NamespaceInfo { crosses_topics: true, ..namespace }),
+        AccessAnswer::Objects(page(Ownership { object: SharedObject::Queue(name("jobs")), owners })),
         AccessAnswer::Identity(identity),
         AccessAnswer::Check(true),
     ]

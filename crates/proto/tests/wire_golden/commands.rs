@@ -23,7 +23,7 @@ variants!(Command:
         ConsumerLost, ReassignClients,
         SendWithOptions, CollectReceipts, SendBatch,
         DeclareFeatureLevel, RaiseFeatureLevel, Operate, Receive, Settle,
-        ActAs, DenySends, UpdateSession, AdvanceSchedule, DeclareZone, TierMessages,
+        ActAs, DenySends, UpdateSession, AdvanceSchedule, DeclareZone, TierMessages, DeclareKey,
 );
 
 fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
@@ -169,6 +169,7 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ),
         ("", Command::DeclareFeatureLevel { supported: FeatureLevel(300) }, b""),
         ("", Command::DeclareZone { zone: Some("west") }, b""),
+        ("", Command::DeclareKey([7; 32]), b""),
         ("", Command::RaiseFeatureLevel { level: FeatureLevel(2) }, b""),
         ("queue", send_with(Target::Queue(queue), keyed), b"\x00hello"),
         ("ack-lease", ack_and_send(Delivered::Lease { consumer: ID, tag: Tag(300) }), b"\x00hello"),

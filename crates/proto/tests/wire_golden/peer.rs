@@ -190,7 +190,7 @@ mod hello_reply {
         }
         pub const ALL: &[&str] = VARIANTS;
     }
-    variants!(PeerRejection: Version, WrongCluster, WrongReplicaId, Retired, NotReady, Removed, NoSuchShard);
+    variants!(PeerRejection: Version, WrongCluster, WrongReplicaId, Retired, NotReady, Removed, NoSuchShard, RemovedCertificate);
 
     #[test]
     fn hello_replies() {
@@ -210,6 +210,7 @@ mod hello_reply {
             PeerRejection::NotReady,
             PeerRejection::Removed { replica_id: 1 << 20 },
             PeerRejection::NoSuchShard { shard: 300 },
+            PeerRejection::RemovedCertificate { server: name("c") },
         ] {
             error_codes.push(variant(&error_code));
             let label = format!("Rejected.{}", variant(&error_code));

@@ -200,7 +200,7 @@ goldens!(outcomes, "operation-outcomes.hex", Outcome: Done, Created, Removed, Re
 
 goldens!(settings, "queue-settings.hex", QueueSetting:
     LeaseMs, GraceMs, Retry, TtlMs, MaxMessages, MaxBytes, Overflow, Paused, RateLimit, ConcurrencyLimit, ResultTtlMs,
-    MaxResultBytes, DeclineTimeoutMs, GroupConcurrencyLimit, PrivateJobs; [
+    MaxResultBytes, DeclineTimeoutMs, GroupConcurrencyLimit, PrivateJobs, DefaultTask; [
     QueueSetting::LeaseMs(300),
     QueueSetting::GraceMs(300),
     QueueSetting::Retry(RetrySetting::MaxAttempts(Some(300))),
@@ -220,6 +220,7 @@ goldens!(settings, "queue-settings.hex", QueueSetting:
     QueueSetting::DeclineTimeoutMs(Some(300)),
     QueueSetting::GroupConcurrencyLimit(Some(300)),
     QueueSetting::PrivateJobs(true),
+    QueueSetting::DefaultTask(Some(name("store"))),
 ]);
 
 goldens!(job_states, "job-states.hex", JobState:
@@ -384,10 +385,12 @@ fn answer_examples() -> Vec<Answer> {
         decline_timeout_ms: None,
         group_concurrency_limit: None,
         private_jobs: false,
+        default_task: None,
     };
     let schedule = ScheduleInfo {
         name: name("nightly"),
         schedule: schedule(),
+        owners: Vec::new(),
         status: ScheduleStatus {
             paused: true,
             handled_up_to: Timestamp(2),
@@ -510,6 +513,7 @@ fn answer_examples() -> Vec<Answer> {
             filter: name("*"),
             when_full,
             suspended: true,
+            owners: Vec::new(),
         })),
         Answer::Read { next: BOOKMARK, missed: 1, end: Offset(2) },
         Answer::Cursors(page(cursor.clone())),

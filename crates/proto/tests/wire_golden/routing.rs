@@ -18,7 +18,7 @@ fn arguments() -> Arguments {
     values.map(|(letter, text)| (letter.to_string(), Value::of_text(letter, text))).into()
 }
 
-fn binding() -> Binding {
+pub(crate) fn binding() -> Binding {
     Binding {
         source: name("orders"),
         target: BindingTarget::Queue(name("jobs")),
@@ -117,6 +117,8 @@ fn reads() {
         messages: 2,
         consumers: 3,
         waiting_dead_letters: 4,
+        route_owners: Vec::new(),
+        waiting_for: Vec::new(),
     };
     let connection = ConnectionInfo {
         id: ID,
@@ -131,7 +133,10 @@ fn reads() {
         RoutingAnswer::Exchange(Some(listed.clone())),
         RoutingAnswer::Exchanges(vec![listed], true),
         RoutingAnswer::IsBound(true),
-        RoutingAnswer::Bindings(vec![BindingInfo { binding: binding(), owner: user(), is_suspended: true }], false),
+        RoutingAnswer::Bindings(
+            vec![BindingInfo { binding: binding(), owner: user(), is_suspended: true, owners: Vec::new() }],
+            false,
+        ),
         RoutingAnswer::Queue(Some(declared)),
         RoutingAnswer::Connections(vec![connection], true),
     ];

@@ -60,6 +60,8 @@ pub struct VerifiedCertificate {
     pub expires_at_ms: u64,
     /// Whether it was verified as a server's certificate. Otherwise it was verified against the CA for clients.
     pub is_server: bool,
+    /// The SHA-256 hash of its public key, which a renewal may keep.
+    pub key: [u8; 32],
     /// Whether an MQTT client logs in with it even if it also sends a password.
     pub overrides_password: bool,
 }

@@ -358,6 +358,11 @@ impl ServerTls {
         self.0.files.peers.is_some()
     }
 
+    /// The [key](VerifiedCertificate::key) of the certificate that this server shows to other servers, if it has one.
+    pub fn peer_key(&self) -> Option<[u8; 32]> {
+        Some(describe(self.loaded().peers.as_ref()?.0.identity.cert.first()?, true).key)
+    }
+
     /// Whether a certificate for clients is valid for `host`, a DNS name or an IP address.
     pub fn is_valid_for(&self, host: &str) -> bool {
         let loaded = self.loaded();

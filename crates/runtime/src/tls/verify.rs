@@ -1,5 +1,6 @@
 //! Verifies the certificates of servers, and explains why a handshake failed.
 
+use sha2::{Digest, Sha256};
 use std::io;
 use std::sync::Arc;
 
@@ -204,6 +205,7 @@ pub fn describe(der: &[u8], is_server: bool) -> VerifiedCertificate {
         issued_at_ms,
         expires_at_ms,
         is_server,
+        key: Sha256::digest(parse(certificate).map_or(der, |parsed| parsed.tbs_certificate.subject_pki.raw)).into(),
         overrides_password: false,
     }
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use restante_broker::raft::link::{FrameReader, FrameWriter, decode_payload};
-use restante_broker::{Broker, Caller, NamespacePermit, Presented, RequestError, TokenUse};
+use restante_broker::{Broker, Caller, NamespacePermit, Presented, RequestError};
 use restante_proto as proto;
 use restante_proto::security::auth::Credentials;
 use restante_proto::wire::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
@@ -42,7 +42,7 @@ pub(crate) async fn serve_client(
     };
     writer.reader = proto::Release::of_client_protocol(versions);
     let certificate = tls.and_then(|tls| tls.certificate);
-    let presented = Presented { credentials, token_use: TokenUse::Api, certificate, namespace, remote, is_mqtt: false };
+    let presented = Presented { credentials, certificate, namespace, ..Presented::nothing(remote) };
     // Boxed, so that idle connections do not pay for the size of this future.
     let admitted = broker.within(LOGIN_TIMEOUT, Box::pin(admit(broker, presented))).await;
     let (caller, _permit) = match admitted.unwrap_or(Err(RequestError::Busy)) {

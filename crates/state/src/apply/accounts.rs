@@ -4,6 +4,7 @@ use std::io;
 use std::ops::Bound;
 
 use restante_proto::limits::usage::{AccountUser, ObjectKey, Resource};
+use restante_proto::messaging::topic;
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::request::operation::Outcome;
 use restante_proto::security::auth::Actor;
@@ -13,6 +14,7 @@ use super::{attach, deletion, releases, schedules, sessions, topics, wills};
 use crate::catalog::accounting::charges::split_subscription_key;
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::mqtt::sessions::SessionLink;
+use crate::catalog::security::co_owners::CoOwners;
 use crate::entry::actor::Principal;
 use crate::entry::budget::{Task, Turn};
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
@@ -61,7 +63,7 @@ pub(super) fn delete_objects(
         }
         (Some(owner), None) => (messages, more) = delete_all(logs, (namespace, owner), resource, deletion, emit)?,
         (Some(owner), Some(key)) if logs.catalog.accounts.has_object(owner, resource, &key) => {
-            delete_object(logs, (namespace, owner), resource, &key, deletion, emit)?;
+            delete_object(logs, namespace, resource, &key, deletion, emit)?;
             messages = 1;
         }
         _ => {}
@@ -140,7 +142,7 @@ pub(super) fn close_empty(logs: &mut Logs<'_>, emit: EffectSink<'_>) -> io::Resu
 /// Deletes objects of one kind until the entry's limit of work. Returns their number, and whether any are left.
 fn delete_all(
     logs: &mut Logs<'_>,
-    account @ (_, owner): (NamespaceId, Principal),
+    (namespace, owner): (NamespaceId, Principal),
     resource: Resource,
     deletion: Deletion,
     emit: EffectSink<'_>,
@@ -154,7 +156,7 @@ fn delete_all(
         };
         match next.filter(|key| id(key).index() <= deletion.as_of) {
             Some(key) if logs.admit_deletion(deletion.turn) => {
-                delete_object(logs, account, resource, &key, deletion, emit)?
+                delete_object(logs, namespace, resource, &key, deletion, emit)?
             }
             next => return Ok((deleted, next.is_some())),
         }
@@ -162,10 +164,10 @@ fn delete_all(
     }
 }
 
-/// Deletes an object that its account lists.
+/// Deletes an object that its account lists. One that has further owners passes to the next of them instead.
 fn delete_object(
     logs: &mut Logs<'_>,
-    (namespace, owner): (NamespaceId, Principal),
+    namespace: NamespaceId,
     resource: Resource,
     object @ ObjectKey(id, name): &ObjectKey,
     deletion: Deletion,
@@ -199,6 +201,10 @@ fn delete_object(
         (Resource::Topics, ..) if logs.catalog.exchanges.exchange(Id(*id)).is_some() => {
             logs.catalog.delete_routing_object(Id(*id))
         }
+        (Resource::Subscriptions, Some(key), Some(filter))
+            if is_topic == topic::is_topic(filter) && logs.catalog.pass_on_subscription(key, filter) => {}
+        (Resource::DeadLetterRoutes, Some(key), _) if logs.catalog.pass_on_route(key) => {}
+        (Resource::Schedules, ..) if logs.catalog.pass_on_schedule(Id(*id)) => {}
         (Resource::Subscriptions, Some(key), Some(topic)) if is_topic => logs.catalog.remove_subscriber(key, topic),
         (Resource::Subscriptions, Some(key), Some(filter)) => logs.catalog.remove_filter(key, filter),
         (Resource::DeadLetterRoutes, Some(key), _) => {
@@ -212,7 +218,7 @@ fn delete_object(
                 let route = QueueSetting::Retry(RetrySetting::DeadLetterQueue(None));
                 details.queue.iter_mut().for_each(|queue| queue.declared.retain(|it| !it.has_field_of(&route)));
             });
-            logs.catalog.record_route(key, owner, [&RetrySetting::DeadLetterQueue(None)]);
+            logs.catalog.set_route_owners(key, None, CoOwners::default());
         }
         (Resource::Schedules, ..) if logs.catalog.releases.get(Id(*id)).is_some() => releases::remove(logs, Id(*id)),
         (Resource::Schedules, ..) => schedules::remove_schedule(logs, Id(*id)),

@@ -30,6 +30,8 @@ pub(crate) fn apply_batches(
     effect: EffectSink<'_>,
 ) -> io::Result<()> {
     let mut acked = logs.index.counts.counters.acked;
+    // Loading a checkpoint wakes queues too, which must not make this replica differ from the others.
+    logs.catalog.waiting_letters.take_woken();
     outage_since.map_or(Ok(()), |since| logs.extend_after_outage(since))?;
     logs.catalog.restart_expiry(outage_since.is_some());
     logs.continue_trims(effect)?;
@@ -65,6 +67,7 @@ pub(crate) fn apply_batches(
     logs.review_logs(effect)?;
     routing::remove_orphans(logs);
     accounts::close_empty(logs, effect)?;
+    logs.wake_for_letters()?;
     logs.report_changes(effect);
     Ok(())
 }
@@ -174,6 +177,7 @@ fn apply_command(
             logs.catalog.servers.declare_level(context.origin.replica_id, supported)
         }
         Command::DeclareZone { zone } => logs.catalog.servers.declare_zone(context.origin.replica_id, zone),
+        Command::DeclareKey(key) => logs.catalog.servers.declare_key(context.origin.replica_id, key),
         Command::RaiseFeatureLevel { level } => logs.catalog.raise_level(level)?,
         Command::AdvanceSchedule(step) => schedules::advance(logs, context, step, emit)?,
         Command::TierMessages { log, object } => logs.tier_messages(LogId(log.0), object)?,

@@ -12,9 +12,9 @@ use restante_proto::{NamespaceId, SendRejection};
 use super::fanout::{self, NotSent, Outgoing};
 use crate::catalog::accounting::shares::Budget;
 use crate::catalog::destination::counted_bytes;
+use crate::catalog::router::Route;
 use crate::entry::actor::Principal;
 use crate::logs::Logs;
-use crate::logs::append::Route;
 
 /// Checks that the routed `messages` of `command` fit the storage limits, given that it removes `freed` bytes. A
 /// subscriber whose owner has used its share counts as full.
@@ -49,7 +49,7 @@ pub(super) fn admit(
             for key in route.recipients.split_off(route.recipients.len().min(freed.div_ceil(cost(message)) as usize)) {
                 let fits =
                     budget.claim_with_reserve(logs.catalog, logs.catalog.destinations.get(key).account, cost(message));
-                if fits { &mut route.recipients } else { &mut route.skipped }.push(key);
+                if fits { route.recipients.push(key) } else { route.skip(key) }
             }
             return Ok(());
         }
@@ -78,9 +78,10 @@ fn claim_all(
             match budget.claim_in(logs.catalog, caller, key, cost(message)) {
                 Ok(()) => route.recipients.push(key),
                 Err(ShareExceeded { scope: LimitScope::User | LimitScope::Owner, .. })
-                    if is_publish(message) && !route.rejecting.contains(&key) =>
+                    if (is_publish(message) || matches!(message.to, Target::Exchange(_)))
+                        && !route.rejecting.contains(&key) =>
                 {
-                    route.skipped.push(key)
+                    route.skip(key)
                 }
                 Err(exceeded) => return Err(exceeded),
             }
@@ -107,6 +108,22 @@ pub(super) fn take_headroom(logs: &mut Logs<'_>, namespace: NamespaceId, bytes: 
     let measure = || (namespace, logs.catalog.budget(namespace, None).map_or(u64::MAX, |budget| budget.headroom()));
     let (_, left) = logs.work.headroom.get_or_insert_with(measure);
     left.checked_sub(bytes).map(|rest| *left = rest).is_some()
+}
+
+/// Whether all recipients of a run are far from every limit, so that its messages can be stored together. If so, it takes the
+/// storage for them.
+pub(super) fn fits_at_once(logs: &mut Logs<'_>, run: &Outgoing<'_>, route: &Route) -> bool {
+    let count = run.sizes.len() as u64;
+    let bytes = run.bytes();
+    let cost = counted_bytes(count, bytes);
+    // An offline recipient uses the common quota even if its own subscription is not limited by it.
+    let is_offline = |key: &&u32| !route.offline.is_empty() && logs.catalog.is_offline(**key);
+    let offline = route.recipients.iter().filter(is_offline).count();
+    let others = cost.saturating_mul(offline.saturating_sub(1) as u64);
+    let total = cost.saturating_mul((route.recipients.len() + route.logs.len()) as u64);
+    route.recipients.iter().all(|key| logs.catalog.has_capacity(*key, bytes, count - 1))
+        && route.offline.iter().all(|key| logs.catalog.fits_offline(*key, cost, others))
+        && take_headroom(logs, run.context.namespace(), total)
 }
 
 /// Like [`admit`], for a direct send without an idempotency key to the inbox or queue at `key`.

@@ -14,6 +14,8 @@ use restante_proto::{ErrorCode, Id, Name, Time};
 use super::{deletion, queues};
 use crate::catalog::Catalog;
 use crate::catalog::amqp::declared::Declared;
+use crate::catalog::security::co_owners::CoOwners;
+use crate::entry::actor::Principal;
 use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::index::store::inconsistent;
@@ -69,6 +71,7 @@ pub(super) fn declare(
         check_repeated(logs.catalog.destinations.get(key).declared(), &declaration)?;
         if let Some(declarers) = logs.catalog.queue_declarers_with(context.acting, key) {
             logs.catalog.change_declared(key, |it| it.declarers = declarers);
+            logs.catalog.waiting_letters.wake_all();
         }
         logs.catalog.mark_used(key);
         return Ok(counts(logs.catalog, key));
@@ -144,8 +147,7 @@ fn check_repeated(current: Option<&Declared>, received: &QueueDeclaration) -> Re
     Ok(current.check_equivalent(received)?)
 }
 
-/// Whether `overrides` send dead letters to a new place that they do not name. The gate checks only what they name, and the
-/// route acts with the permissions of the queue's creator.
+/// Whether `overrides` send dead letters to a new place that they do not name. The gate checks only what they name.
 fn has_unchecked_route(overrides: &Arguments, old: &QueueRules, new: &QueueRules) -> bool {
     let has_exchange = overrides.contains_key(arguments::DEAD_LETTER_EXCHANGE);
     let has_key = overrides.contains_key(arguments::DEAD_LETTER_ROUTING_KEY);
@@ -157,6 +159,29 @@ fn has_unchecked_route(overrides: &Arguments, old: &QueueRules, new: &QueueRules
     let is_same = new.dead_letter_exchange == old.dead_letter_exchange
         && new.dead_letter_routing_key == old.dead_letter_routing_key;
     (has_exchange || has_key) && !is_named && !is_same
+}
+
+/// The first owner and the editors of a queue's dead-letter route, once it has these `overrides` and `rules`.
+fn route_owners(
+    catalog: &mut Catalog,
+    context: CommandContext<'_>,
+    (creator, old): (Principal, &Declared),
+    overrides: &Arguments,
+    rules: &QueueRules,
+) -> Result<(Principal, CoOwners), ErrorCode> {
+    if !catalog.rules().checks_route_authors() {
+        let is_adopted =
+            catalog.access.is_admin(&context.acting.actor) && overrides.contains_key(arguments::DEAD_LETTER_EXCHANGE);
+        let owner = if is_adopted { catalog.namespace_account(context.namespace()) } else { creator };
+        return Ok((owner, CoOwners::default()));
+    }
+    let route = |it: &QueueRules| (it.dead_letter_exchange.clone(), it.dead_letter_routing_key.clone());
+    let is_declared = route(rules) == route(&QueueRules::of(&old.declaration, &Arguments::new())?);
+    Ok(match route(rules) == route(&old.rules) {
+        true => (old.owner, catalog.editors_with(&old.editors, context.acting)),
+        false if is_declared => (creator, CoOwners::default()),
+        false => (creator, CoOwners::only(context.acting)),
+    })
 }
 
 pub(super) fn set_overrides(
@@ -191,14 +216,14 @@ pub(super) fn set_overrides(
         logs.catalog.queue(key)?.settings.clone(),
         changes.clone(),
     )?;
-    // An administrator's route must not depend on the permissions of the queue's creator, who may be deleted.
-    let is_adopted = is_admin && overrides.contains_key(arguments::DEAD_LETTER_EXCHANGE);
-    let owner = if is_adopted { logs.catalog.namespace_account(context.namespace()) } else { creator };
+    let (owner, editors) = route_owners(logs.catalog, context, (creator, &old), &overrides, &rules)?;
+    logs.catalog.waiting_letters.wake_all();
     logs.catalog.change_declared(key, |it| {
         it.argument_bytes = (arguments::bytes(&it.declaration.arguments) + arguments::bytes(&overrides)) as u64;
         it.overrides = overrides;
         it.rules = rules;
         it.owner = owner;
+        it.editors = editors;
     });
     logs.catalog.mark_used(key);
     // A lower delivery limit dead-letters at once, so the new exchange must be in place.

@@ -54,7 +54,12 @@ pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink
     logs.catalog.exchanges.orphan_bindings(Id(destination.log_id().0));
     if let Some(declared) = destination.declared() {
         logs.catalog.lifetimes.remove(destination.log_id(), declared);
+        logs.catalog.waiting_letters.remove(destination.log_id(), declared);
+        if !declared.parked.is_empty() {
+            logs.discard_parked(destination.log_id(), emit)?;
+        }
     }
+    logs.catalog.waiting_letters.wake_sources_of(destination.log_id());
     let held = destination.meter.held();
     logs.catalog.activity.count(&mut destination, Event::Ended(ReleaseReason::Deregistered), held);
     let log = destination.log_id();

@@ -4,14 +4,13 @@ use std::io;
 
 use restante_proto::limits::{FANOUT_ENTRY_MAX, FANOUT_MAX, LAST_VALUES_MAX, SCHEDULED_MAX};
 use restante_proto::messaging::session::is_at_most_once;
-use restante_proto::messaging::sharing::{DeliveryOutcome, LastValue, SendOptions, Target, Unreached, WhenFull};
+use restante_proto::messaging::sharing::{DeliveryOutcome, LastValue, SendOptions, Target, Unreached};
 use restante_proto::messaging::topic::excess_bytes;
 use restante_proto::{ProducerId, SendOutcome, SendRejection, Sequence};
 use rustc_hash::FxHashMap;
 
-use crate::catalog::destination::{Role, counted_bytes};
-use crate::catalog::messaging::subscriptions::Audience;
-use crate::catalog::messaging::topics::Policy;
+use crate::catalog::destination::Role;
+use crate::catalog::router::{self, Found, Load, Route, Routed};
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::entry::work::WorkBudget;
 use crate::index::annotations::{Labels, labels_of};
@@ -21,7 +20,7 @@ use crate::index::log::Span;
 use crate::index::runs::{DueReceipt, Extra, Run, Sizes, Tracked};
 use crate::index::summaries::JobOrigin;
 use crate::logs::Logs;
-use crate::logs::append::{Arrival, Route};
+use crate::logs::append::Arrival;
 
 /// A run that has passed deduplication. A message with a timer or a delivery receipt is a run of its own.
 #[derive(Clone)]
@@ -37,6 +36,8 @@ pub(crate) struct Outgoing<'a> {
     pub options: SendOptions,
     pub sizes: &'a [u32],
     pub contents: &'a [u8],
+    /// The topic that a send to an exchange also reaches.
+    pub crossed_to: Option<&'a str>,
 }
 
 /// How the rest of an ack-and-send changes the destinations that one of its results is routed to.
@@ -78,7 +79,7 @@ pub(crate) enum NotSent {
 /// nothing but the entry's budget.
 pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -> Result<Route, NotSent> {
     let namespace = send.context.namespace();
-    let bytes = send.smallest_bytes();
+    let smallest = send.smallest_load();
     if send.options.receipt && logs.catalog.lacks_capacity(send.sender, 0, 0) {
         return Err(SendRejection::NoCapacityForReceipt.into());
     }
@@ -87,12 +88,13 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -
     {
         return Err(SendRejection::TooManyLastValues { limit: LAST_VALUES_MAX }.into());
     }
-    let is_full = |logs: &Logs<'_>, key: u32| {
+    let load = |key: u32| {
         let (slots, claimed) = claims.taken.get(&key).copied().unwrap_or_default();
         let slots = slots + send.receipt_slots(key);
-        let replaces_acked = slots == 0 && claims.acked.is_some_and(|(of, freed)| of == key && bytes <= freed);
-        !replaces_acked && logs.catalog.is_full(key, bytes + claimed, slots)
+        let replaces = slots == 0 && claims.acked.is_some_and(|(of, freed)| of == key && smallest.bytes <= freed);
+        Load { extra: (slots, claimed), replaces, ..smallest }
     };
+    let is_full = |logs: &Logs<'_>, key: u32| load(key).overfills(logs.catalog, key);
     let one = |found: Option<u32>, missing, full| match found {
         None => Err(missing),
         Some(key) if is_full(logs, key) => Err(full),
@@ -130,39 +132,17 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -
             return Err(NotSent::Busy);
         }
         Target::Topic(_) | Target::Broadcast => {
-            let topic = if let Target::Topic(name) = send.to { Some(name) } else { None };
-            let Audience { subscribers, omitted, lookups, units } =
-                logs.catalog.audience(namespace, topic, send.context.principal(), is_at_most_once(send.contents));
-            logs.work.lookups += if logs.budget.is_shared() { 0 } else { lookups };
-            logs.work.sending += units;
-            if subscribers.len() > FANOUT_MAX {
-                return Err(too_many(subscribers.len() as u32));
+            let found = router::for_topic(logs.catalog, send.topic(), send.routed());
+            logs.work.lookups += if logs.budget.is_shared() { 0 } else { found.lookups };
+            logs.work.sending += found.units;
+            let Found { targets, logs: retaining, .. } = &found;
+            if targets.len() > FANOUT_MAX {
+                return Err(too_many(targets.len() as u32));
             }
-            let mut route = Route {
-                logs: topic.map_or_else(Vec::new, |name| logs.catalog.destinations.logs_of_topic(namespace, name)),
-                omitted,
-                ..Route::default()
-            };
-            if send.options.mandatory && subscribers.is_empty() && route.logs.is_empty() {
+            if send.options.mandatory && targets.is_empty() && retaining.is_empty() {
                 return Err(SendRejection::NoSubscribers.into());
             }
-            for (key, policy) in subscribers {
-                let Some(Policy { is_offline, when_full }) = policy else {
-                    route.skipped.push(key);
-                    continue;
-                };
-                let exceeds_quota = is_offline && !logs.catalog.fits_offline(key, counted_bytes(1, bytes), 0);
-                match (exceeds_quota || is_full(logs, key), when_full) {
-                    (true, WhenFull::Skip) => route.skipped.push(key),
-                    (true, WhenFull::Reject) => return Err(SendRejection::SubscriberFull.into()),
-                    (false, _) => {
-                        route.recipients.push(key);
-                        route.offline.extend(is_offline.then_some(key));
-                        route.rejecting.extend((when_full == WhenFull::Reject).then_some(key));
-                    }
-                }
-            }
-            route
+            found.plan(logs.catalog, load).ok_or(SendRejection::SubscriberFull)?
         }
         Target::AckAndSend(_) | Target::Job(_) | Target::Exchange(_) => Route::default(),
     };
@@ -203,7 +183,7 @@ pub(super) fn store(
         logs.free_capacity(*key, bytes, send.receipt_slots(*key), emit)?;
     }
     logs.catalog.count_sent(send.sender, send.sizes.len() as u64);
-    if let Target::Topic(topic) = send.to
+    if let Some(topic) = send.topic()
         && route.logs.last().is_none_or(|key| *logs.catalog.destinations.get(*key).name != *topic)
     {
         logs.catalog.count_published(send.context.namespace(), topic, send.sizes.len() as u64);
@@ -221,7 +201,7 @@ pub(super) fn store(
     } else {
         logs.work.fanout += fanout_work(logs, route, labels.len());
     }
-    if let Target::Topic(topic) = send.to {
+    if let Some(topic) = send.topic() {
         let sender = Some((send.context.origin, send.producer));
         logs.catalog.mark_publish((send.context.namespace(), topic), sender, send.options.last_value.is_some());
     }
@@ -300,7 +280,7 @@ pub(super) fn store_run(
     }
     let expires_at = expiry(logs, options);
     let due = due(logs, options).map(|due| due.to_utc(logs.catalog.stamp()));
-    let topic = if let Target::Topic(name) = send.to { Some(name) } else { None };
+    let topic = send.topic();
     let extra = Extra { topic: None, tracked, receipt: None, expires_at, due, priority: options.priority };
     let run = Run {
         producer,
@@ -374,10 +354,31 @@ fn schedule(
     Ok(())
 }
 
-impl Outgoing<'_> {
+impl<'a> Outgoing<'a> {
+    /// The topic to which its messages are published.
+    pub fn topic(&self) -> Option<&'a str> {
+        if let Target::Topic(topic) = self.to { Some(topic) } else { self.crossed_to }
+    }
+
     /// What each of its messages counts besides its content and the fixed overhead, in bytes.
     pub fn topic_bytes(&self) -> u64 {
-        if let Target::Topic(topic) = self.to { excess_bytes(topic) } else { 0 }
+        self.topic().map_or(0, excess_bytes)
+    }
+
+    /// The content of each of its messages.
+    pub fn each_content(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let mut rest = self.contents;
+        self.sizes.iter().map_while(move |size| rest.split_off(..*size as usize))
+    }
+
+    /// Its first message, for the router.
+    pub fn routed(&self) -> Routed<'a> {
+        Routed {
+            namespace: self.context.namespace(),
+            sender: self.context.principal(),
+            head: self.each_content().next().unwrap_or_default(),
+            is_at_most_once: is_at_most_once(self.contents),
+        }
     }
 
     /// What its messages count without the fixed overhead, in bytes.
@@ -385,9 +386,9 @@ impl Outgoing<'_> {
         self.contents.len() as u64 + self.sizes.len() as u64 * self.topic_bytes()
     }
 
-    /// The same for its smallest message.
-    pub fn smallest_bytes(&self) -> u64 {
-        u64::from(self.sizes.iter().copied().min().unwrap_or(0)) + self.topic_bytes()
+    /// The capacity that its smallest message needs.
+    pub fn smallest_load(&self) -> Load {
+        Load::of(self.each_content().min_by_key(|content| content.len()).unwrap_or_default(), self.topic_bytes())
     }
 
     /// The slots that a destination needs besides the message: the sender's inbox needs one for a receipt.

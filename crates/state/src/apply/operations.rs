@@ -3,13 +3,32 @@
 use restante_proto::messaging::sharing::Address;
 use restante_proto::request::operation::{Admission, Operation, Outcome};
 use restante_proto::security::access::AccessChange;
+use restante_proto::security::auth::Actor;
+use restante_proto::security::permission::{Action, Authorizer, Kind, Need};
 use restante_proto::{ErrorCode, RequestId};
 
 use super::{
     accounts, clients, inboxes, jobs, producers, queues, releases, remembered, routing, schedules, servers, topics,
 };
+use crate::catalog::Catalog;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::logs::Logs;
+
+/// Checks each queue that an operation manages, consumes or binds. The permission for a name does not cover an exclusive queue.
+struct ExclusiveQueues<'a> {
+    catalog: &'a Catalog,
+    actor: &'a Actor,
+    checked: Result<(), ErrorCode>,
+}
+
+impl Authorizer for ExclusiveQueues<'_> {
+    fn require(&mut self, need: Need<'_>) -> Result<(), ErrorCode> {
+        if let Need::On(Action::Manage | Action::Consume, Kind::Queue, queue) | Need::Jobs(queue) = need {
+            self.checked = self.catalog.check_exclusive_user(self.actor, queue);
+        }
+        self.checked.clone()
+    }
+}
 
 /// Applies an operation, unless it is a retry.
 pub(super) fn operate(
@@ -43,6 +62,14 @@ fn apply_operation(
         && let Some(key) = logs.catalog.destinations.client_key_of(namespace, name)
     {
         logs.catalog.check_session_inbox(context.acting, key)?;
+    }
+    if logs.catalog.rules().locks_exclusive_queues()
+        && !matches!(operation, Operation::Routing { connection: Some(_), .. })
+    {
+        let mut locks = ExclusiveQueues { catalog: logs.catalog, actor: &context.acting.actor, checked: Ok(()) };
+        // An operation that only servers propose has no permissions to examine.
+        _ = operation.authorize(&mut locks);
+        locks.checked?;
     }
     match operation {
         Operation::Access(change) => apply_access_change(logs, context, change, emit).map(|()| Outcome::Done),

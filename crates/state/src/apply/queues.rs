@@ -42,6 +42,12 @@ pub(super) fn redeclare(
     emit: EffectSink<'_>,
 ) -> Result<Outcome, RequestError> {
     let declared = logs.catalog.queue(key)?.declared.clone();
+    if logs.catalog.rules().adds_owners() {
+        // A repeated route is no change, but its user becomes an owner.
+        let settings = logs.catalog.queue(key)?.settings.clone();
+        let repeated = changes.iter().filter(|it| declared.contains(it) && settings.value_of(it) == **it);
+        logs.catalog.record_route(key, context.acting, repeated.filter_map(QueueSetting::as_retry));
+    }
     changes.retain(|setting| !declared.contains(setting));
     if !changes.is_empty() {
         update_queue(logs, context, name, changes.clone(), emit)?;
@@ -70,7 +76,7 @@ pub(super) fn update_queue(
     let key = logs.catalog.queue_key(namespace, name)?;
     let old = logs.catalog.queue(key)?.settings.clone();
     let settings = logs.catalog.changed_settings(namespace, name, old.clone(), changes.clone())?;
-    logs.catalog.record_route(key, context.principal(), changes.iter().filter_map(QueueSetting::as_retry));
+    logs.catalog.record_route(key, context.acting, changes.iter().filter_map(QueueSetting::as_retry));
     logs.catalog.touch_destination(key);
     logs.catalog.destinations.change_policy(key, |details| {
         if let Some(queue) = &mut details.queue {

@@ -16,6 +16,7 @@ use super::budget;
 use super::fanout::{self, Claims, NotSent, Outgoing};
 use crate::catalog::destination::counted_bytes;
 use crate::catalog::queuing::jobs::{FoundJob, Place};
+use crate::catalog::router::Route;
 use crate::entry::actor::Principal;
 use crate::entry::context::EffectSink;
 use crate::entry::work::{RESULT_BYTES_PER_ROW, WorkBudget};
@@ -24,7 +25,6 @@ use crate::index::deadline::Deadline;
 use crate::index::reason::ReleaseReason;
 use crate::index::relations::{JobKey, Node, Phase, UniqueJob, Waiter};
 use crate::logs::Logs;
-use crate::logs::append::Route;
 
 fn bad(id: u64, problem: BadRelation) -> NotSent {
     SendRejection::Relation { job: Id(id), problem }.into()

@@ -217,7 +217,10 @@ fn declare_schedule(
     }
     let was_omitted = stored.status.omitted_by.is_some();
     // A repeated declaration keeps what an operator has put in its place.
-    let replaces = if stored.schedule == schedule { stored.owner != own.owner } else { !is_repeated };
+    let replaces = match stored.schedule == schedule {
+        true => !stored.sends_for(own.owner),
+        false => !is_repeated || schedules::is_edit_orphaned(logs, stored),
+    };
     if replaces {
         schedules::replace(logs, context, id, schedule)?;
     }
@@ -240,7 +243,7 @@ fn finish(logs: &mut Logs<'_>, (release, own): (Id, &StoredRelease), is_complete
         // What an operator has paused or replaced stays as it is.
         let Some(stored) = logs.catalog.schedules.get(id) else { continue };
         let replaced =
-            stored.claim.filter(|(_, it)| stored.owner != own.owner || *it != schedules::digest(&stored.schedule));
+            stored.claim.filter(|(_, it)| !stored.is_owner(own.owner) || *it != schedules::digest(&stored.schedule));
         let pauses = replaced.is_none() && !stored.status.paused;
         if pauses {
             schedules::set_paused(logs, id, true);

@@ -83,6 +83,7 @@ fn respond(
         | Command::ConsumerLost { .. }
         | Command::DeclareFeatureLevel { .. }
         | Command::DeclareZone { .. }
+        | Command::DeclareKey(_)
         | Command::RaiseFeatureLevel { .. }
         | Command::ActAs(_)
         | Command::DenySends { .. }

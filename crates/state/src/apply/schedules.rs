@@ -7,6 +7,7 @@ use restante_proto::limits::usage::Resource;
 use restante_proto::limits::{POSTPONE_MS, SCHEDULES_MAX};
 use restante_proto::messaging::sharing::{Address, SendOptions};
 use restante_proto::request::operation::Outcome;
+use restante_proto::security::auth::Actor;
 use restante_proto::security::permission::Action;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, SendRejection, Sequence, Timestamp};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
@@ -15,6 +16,8 @@ use super::budget;
 use super::fanout::{self, Claims, NotSent, Outgoing};
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::queuing::schedules::{StoredSchedule, schedule_bytes};
+use crate::catalog::router::permissions::Owners;
+use crate::catalog::security::co_owners::CoOwners;
 use crate::entry::actor::Acting;
 use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
@@ -82,17 +85,32 @@ pub(super) fn put_schedule(
     };
     // An application declares its schedules at every start, also after an operator has replaced them.
     let is_creator = stored.creator.0 == owner;
-    if stored.creator == declared || (stored.owner == owner && stored.schedule == schedule) {
+    let is_same = stored.schedule == schedule;
+    let adds_owners = logs.catalog.rules().adds_owners();
+    let keeps_edit = stored.creator == declared && !(adds_owners && (is_same || is_edit_orphaned(logs, stored)));
+    if keeps_edit || (is_same && !adds_owners && stored.owner == owner) {
         return Ok(Outcome::Done);
     }
     if !is_creator {
         changeable(logs, context, &name).map_err(|_| ErrorCode::NotOwner)?;
     }
     replace(logs, context, id, schedule)?;
-    if is_creator {
+    // Adopting an edit is no declaration, or the application would undo that edit at its next start.
+    if is_creator && !(adds_owners && is_same) {
         update(logs, id, |stored| stored.creator = declared);
     }
     Ok(Outcome::Done)
+}
+
+/// The first user for whom a schedule may send.
+fn sender<'a>(logs: &'a Logs<'_>, stored: &'a StoredSchedule) -> Option<&'a Actor> {
+    let mut actors = Owners::new(stored.owner, &stored.co_owners).edited_by(&stored.editors).actors(logs.catalog);
+    actors.find(|actor| stored.allows(&logs.catalog.access.grants_of_actor(actor), Action::Send, Action::Publish))
+}
+
+/// Whether a schedule has an edit that it may send for none of its editors. A repeated declaration then replaces that edit.
+pub(super) fn is_edit_orphaned(logs: &Logs<'_>, stored: &StoredSchedule) -> bool {
+    !stored.editors.is_empty() && sender(logs, stored).is_none()
 }
 
 /// Stores a schedule whose name is free. `declared` is the digest for [`StoredSchedule::creator`], or 0 for none.
@@ -121,32 +139,54 @@ pub(super) fn create(
         revision: 0,
         due: AT_ONCE,
         claim: None,
+        co_owners: CoOwners::default(),
+        editors: CoOwners::default(),
     };
     logs.catalog.schedules.insert(context.id, stored);
     logs.catalog.changes.touch(DirtyKey::Schedule(context.id));
     Ok(())
 }
 
-/// Replaces the definition of a schedule, which passes to the actor.
+/// Whether two definitions send the same message to the same destination.
+fn sends_the_same(a: &Schedule, b: &Schedule) -> bool {
+    (&a.to, &a.headers, &a.payload, a.priority, a.ttl_ms) == (&b.to, &b.headers, &b.payload, b.priority, b.ttl_ms)
+}
+
+/// Replaces the definition of a schedule, and makes the actor one of its owners.
 pub(super) fn replace(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
     id: Id,
     schedule: Schedule,
 ) -> Result<(), ErrorCode> {
-    let owner = context.account().1;
-    let now = logs.catalog.utc;
+    let acting = context.acting;
+    let catalog = &*logs.catalog;
+    let Some(old) = catalog.schedules.get(id) else { return Ok(()) };
+    let owner = if catalog.rules().adds_owners() { old.owner } else { acting.principal };
+    let co_owners = catalog.co_owners_with(owner, &old.co_owners, acting).unwrap_or_else(|| old.co_owners.clone());
+    let editors = match sends_the_same(&old.schedule, &schedule) {
+        true => catalog.editors_with(&old.editors, acting),
+        false if co_owners.is_empty() => CoOwners::default(),
+        false => CoOwners::only(acting),
+    };
+    let is_unchanged =
+        (owner, &co_owners, &editors, &schedule) == (old.owner, &old.co_owners, &old.editors, &old.schedule);
+    if is_unchanged && catalog.rules().adds_owners() {
+        return Ok(());
+    }
+    let now = catalog.utc;
     let bytes = schedule_bytes(&schedule);
-    let charged =
-        logs.catalog.schedules.get(id).filter(|it| it.owner == owner).map_or(0, |it| schedule_bytes(&it.schedule));
+    let charged = if old.owner == owner { schedule_bytes(&old.schedule) } else { 0 };
     if bytes > charged {
-        logs.catalog.check_storage(context.acting, bytes - charged)?;
+        logs.catalog.check_storage(acting, bytes - charged)?;
     }
     revise(logs, id, |stored| {
         if stored.schedule.timing != schedule.timing {
             restart(stored, now);
         }
         stored.owner = owner;
+        stored.co_owners = co_owners;
+        stored.editors = editors;
         stored.schedule = schedule;
         stored.due = AT_ONCE.filter(|_| !stored.status.paused);
     });
@@ -300,7 +340,7 @@ fn send_occurrence(
     sent
 }
 
-/// Sends the schedule's message for the instant `at` as its owner, under the id of `context`.
+/// Sends the schedule's message for the instant `at` as one of its owners, under the id of `context`.
 fn store_occurrence(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
@@ -309,24 +349,24 @@ fn store_occurrence(
     emit: EffectSink<'_>,
 ) -> Result<(), NotSent> {
     let stored = logs.catalog.schedules.get(id).ok_or_else(|| inconsistent("a schedule is missing"))?;
-    let account = logs.catalog.accounts.get(stored.owner).ok_or_else(|| inconsistent("a schedule has no account"))?;
-    let acting = Acting::new(account.record.actor.clone());
-    if !logs.catalog.standing_grants(stored.owner).is_some_and(|it| stored.allows(&it, Action::Send, Action::Publish)) {
-        return Err(SendRejection::PermissionDenied.into());
-    }
+    let acting = Acting::new(sender(logs, stored).ok_or(SendRejection::PermissionDenied)?.clone());
     let Schedule { to, priority, ttl_ms, .. } = &stored.schedule;
     let to = to.clone();
     let contents = stored.schedule.content_at(&stored.name, at);
     let context = CommandContext { acting: &acting, ..context };
+    let options = SendOptions { priority: *priority, ttl_ms: ttl_ms.unwrap_or(0), ..SendOptions::default() };
+    let sequence = Sequence(stored.status.sent.saturating_add(1));
+    logs.catalog.open_account(&acting);
     let send = Outgoing {
         context,
         producer: logs.catalog.id_base.apply(id),
-        sequence: Sequence(stored.status.sent.saturating_add(1)),
+        sequence,
         digest: xxh3_64(&contents),
         to: to.target(),
-        options: SendOptions { priority: *priority, ttl_ms: ttl_ms.unwrap_or(0), ..SendOptions::default() },
+        options,
         sizes: &[contents.len() as u32],
         contents: &contents,
+        crossed_to: None,
         sender: logs.ensure_anonymous(context.account()),
     };
     let mut routed = [(send.clone(), fanout::route(logs, &send, &Claims::default())?)];

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use restante_proto::limits::{FANOUT_ENTRY_MAX, IDEMPOTENCY_KEY_COST_BYTES};
-use restante_proto::messaging::session::is_at_most_once;
+use restante_proto::messaging::session::{is_at_most_once, may_close_connection};
 use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::request::command::{Command, without_trace_headers};
 use restante_proto::request::run::{KeyHash, SendGroup, SingleSend};
@@ -20,6 +20,7 @@ use super::fanout::{self, Claims, NotSent, Outgoing};
 use super::{ack_and_send, budget, exchange_sends, relations};
 use crate::catalog::destination::counted_bytes;
 use crate::catalog::messaging::producers::{Producer, SequenceCheck, combine_digests};
+use crate::catalog::router;
 use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::entry::effect::Effect;
@@ -211,6 +212,7 @@ pub(super) fn deny_sends(
     for _ in 0..count {
         if sending.is_new(logs, None, emit) {
             logs.catalog.producers.get_mut(sending.producer_key).push(0, rejection.into());
+            sending.hold_later_sends(logs);
             emit(sending.sent(1, Ok(rejection.into()), false));
         }
         sending.advance(1);
@@ -262,6 +264,7 @@ impl<'a> Sending<'a> {
     fn are_next(&self, logs: &Logs<'_>, count: usize) -> bool {
         let producer = logs.catalog.producers.get(self.producer_key);
         self.sequence.0 == producer.last() + 1
+            && !producer.is_held()
             && producer.outcomes.len() + count <= logs.catalog.quotas.producer_max_in_flight as usize
     }
 
@@ -276,6 +279,13 @@ impl<'a> Sending<'a> {
         logs.catalog.producers.duplicates += u64::from(duplicate);
         emit(self.sent(1, result, duplicate));
         false
+    }
+
+    /// Keeps a session from storing anything until its server has seen that the next send is rejected.
+    fn hold_later_sends(&self, logs: &mut Logs<'_>) {
+        if logs.catalog.rules().holds_rejected_sessions() && logs.catalog.is_session_producer(self.producer_key) {
+            logs.catalog.producers.get_mut(self.producer_key).held_behind = self.sequence.0;
+        }
     }
 
     /// The key of the inbox or queue that direct messages are for.
@@ -418,21 +428,16 @@ impl<'a> Sending<'a> {
         }
         let run = self.outgoing(messages, 0);
         let count = messages.len() as u64;
-        let bytes = run.bytes();
-        let cost = counted_bytes(count, run.bytes());
         // The run is routed again to store it, so this lookup does not count against the budget.
         let counted = (logs.work.lookups, logs.work.sending);
         let route = fanout::route(logs, &run, &Claims::default());
         (logs.work.lookups, logs.work.sending) = counted;
+        let crosses =
+            run.topic().is_some_and(|it| router::crosses_to_bindings(logs.catalog, run.context.namespace(), it));
         let route = route.ok().filter(|route| {
-            // An offline recipient uses the common quota even if its own subscription is not limited by it.
-            let is_offline = |key: &&u32| !route.offline.is_empty() && logs.catalog.is_offline(**key);
-            let offline = route.recipients.iter().filter(is_offline).count();
-            let others = cost.saturating_mul(offline.saturating_sub(1) as u64);
-            let total = cost.saturating_mul((route.recipients.len() + route.logs.len()) as u64);
-            route.recipients.iter().all(|key| logs.catalog.has_capacity(*key, bytes, count - 1))
-                && route.offline.iter().all(|key| logs.catalog.fits_offline(*key, cost, others))
-                && budget::take_headroom(logs, self.context.namespace(), total)
+            // The length limit of a binding's target counts payloads, and the smallest message may not have the smallest one.
+            let is_measured = |key: &u32| crosses && exchange_sends::reads_each_message(logs, *key);
+            !route.reads_headers && !route.skipped.iter().any(is_measured) && budget::fits_at_once(logs, &run, route)
         });
         let Some(route) = route else { return 1 };
         // Each message with a key or a group is linked in every queue.
@@ -466,8 +471,9 @@ impl<'a> Sending<'a> {
             Target::Job(job) => !job.depends_on().is_empty(),
             _ => true,
         };
-        let result = if messages.are_direct() && messages.keys.is_empty() && self.refusing_queue(logs, &send).is_none()
-        {
+        let result = if logs.catalog.producers.get(self.producer_key).is_held() {
+            Err(NotSent::Busy)
+        } else if messages.are_direct() && messages.keys.is_empty() && self.refusing_queue(logs, &send).is_none() {
             match self.make_room(logs, messages, emit) {
                 Ok(recipient) => return self.append(logs, recipient, messages, digests.into_iter()),
                 Err(failure) => Err(failure),
@@ -490,7 +496,12 @@ impl<'a> Sending<'a> {
                 | SendRejection::StorageQuota { .. }
                 | SendRejection::ShareExceeded(_)),
             )) if logs.catalog.is_connection_producer(self.producer_key) => (1, Err(SendFailure::Blocked(quota))),
-            Err(NotSent::Rejected(rejection)) => (1, Ok(rejection.into())),
+            Err(NotSent::Rejected(rejection)) => {
+                if may_close_connection(rejection, messages.contents) {
+                    self.hold_later_sends(logs);
+                }
+                (1, Ok(rejection.into()))
+            }
             Err(NotSent::Busy) => (1, Err(SendFailure::Unavailable(ErrorCode::Busy))),
             Err(NotSent::Read(error)) => return Err(error),
         };
@@ -557,10 +568,7 @@ impl<'a> Sending<'a> {
             Target::Job(job) => relations::send_job(logs, send, job, emit)?,
             Target::Exchange(exchange) => exchange_sends::publish(logs, send, exchange, emit)?,
             _ if let Some(key) = self.refusing_queue(logs, send) => {
-                if exchange_sends::copy_to(logs, send, &[key], emit)? > 0 {
-                    return Err(SendRejection::LengthLimit.into());
-                }
-                SendOutcome::Accepted(Offset(logs.catalog.destinations.get(key).inbox.end()))
+                exchange_sends::send_to_limited_queue(logs, send, key, emit)?
             }
             _ => {
                 let mut routed = [(send.clone(), fanout::route(logs, send, &Claims::default())?)];
@@ -579,7 +587,18 @@ impl<'a> Sending<'a> {
         let Messages { to, options, keys, sizes, contents } = messages;
         let options =
             SendOptions { idempotency_key: keys.first().map(|key| key.0), ..options.copied().unwrap_or_default() };
-        Outgoing { context, producer, sequence, sender, digest, to: to.clone(), options, sizes, contents }
+        Outgoing {
+            context,
+            producer,
+            sequence,
+            sender,
+            digest,
+            to: to.clone(),
+            options,
+            sizes,
+            contents,
+            crossed_to: None,
+        }
     }
 
     /// The effect that reports the result of the next `count` sends.

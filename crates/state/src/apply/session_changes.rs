@@ -244,7 +244,9 @@ fn subscribe_session(
             false => Some(group_settings(logs, subscriber, filter, subscription)),
         };
         match settings {
-            Some((when_full, feed)) => logs.catalog.add_filter(subscriber, filter, Subscribed { when_full, by, feed }),
+            Some((when_full, feed)) => {
+                logs.catalog.add_filter(subscriber, filter, Subscribed::new(when_full, by, feed))
+            }
             None => logs.catalog.remove_filter(subscriber, filter),
         }
     }

@@ -36,6 +36,7 @@ pub(super) fn store_will(
         options: SendOptions::default(),
         sizes: &[contents.len() as u32],
         contents,
+        crossed_to: None,
     };
     fanout::store_run(logs, &send, &[], 1, 0);
     logs.catalog.watch_will(context, &will.topic, send.digest);

@@ -26,6 +26,7 @@ use super::amqp::declared::Declared;
 use super::messaging::inbox::Inbox;
 use super::messaging::topics::ClientConfig;
 use super::queuing::limiter::{Refunds, TokenBucket};
+use crate::catalog::security::co_owners::CoOwners;
 use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
 use crate::index::Index;
@@ -80,6 +81,9 @@ pub(crate) struct Details {
     pub age_check: Option<Time>,
     pub queue: Option<Box<Queue>>,
     pub topic: Option<RetainedTopic>,
+    /// The users who have repeated the choice of [`Self::routed_by`].
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub route_co_owners: CoOwners,
 }
 
 impl Details {

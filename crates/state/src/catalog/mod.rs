@@ -13,6 +13,7 @@ pub(crate) mod messaging;
 pub(crate) mod mqtt;
 mod objects;
 pub(crate) mod queuing;
+pub(crate) mod router;
 pub(crate) mod security;
 pub(crate) mod servers;
 mod slabs;

@@ -9,6 +9,7 @@ use super::accounting::activity::Activity;
 use super::accounting::meter::{Meter, Observed};
 use super::amqp::connections::{Connections, Lifetimes};
 use super::amqp::exchanges::Exchanges;
+use super::amqp::parked::WaitingLetters;
 use super::changes::{Changes, Charges};
 use super::destination::{Accounted, Destination, Role};
 use super::destinations::Destinations;
@@ -89,6 +90,7 @@ pub(crate) struct Catalog {
     pub exchanges: Exchanges,
     pub connections: Connections,
     pub lifetimes: Lifetimes,
+    pub waiting_letters: WaitingLetters,
     pub cursors: Cursors,
     pub schedules: Schedules,
     pub releases: Releases,

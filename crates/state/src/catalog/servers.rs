@@ -1,5 +1,6 @@
 //! Cluster members, the replica ids of their disks, and per-server batch deduplication.
 
+use restante_proto::security::auth::KeyFingerprint;
 use std::collections::{BTreeMap, BTreeSet};
 
 use restante_proto::monitoring::cluster::VoterCount;
@@ -36,6 +37,8 @@ pub(crate) struct ServerHistory {
     pub entry: Option<ServerEntry>,
     /// The highest feature level that the process on the member's current disk supports, as far as it has said.
     pub declared_level: FeatureLevel,
+    /// The last [`limits::SERVER_KEYS_MAX`] keys that the server has declared, oldest first. They outlast its removal.
+    pub keys: Vec<KeyFingerprint>,
 }
 
 impl ServerHistory {
@@ -119,7 +122,7 @@ impl Servers {
             self.dirty = true;
             self.changes += 1;
             let entry = Some(ServerEntry { address, replica_id: Some(replica_id), drained: false, zone: None });
-            self.names.insert(name, ServerHistory { entry, declared_level });
+            self.names.insert(name, ServerHistory { entry, declared_level, keys: Vec::new() });
         }
         true
     }
@@ -237,6 +240,22 @@ impl Servers {
             self.dirty = true;
             self.changes += 1;
         }
+    }
+
+    pub(crate) fn declare_key(&mut self, replica_id: ReplicaId, key: KeyFingerprint) {
+        if let Some(server) = self.names.values_mut().find(|server| server.has_replica(replica_id)) {
+            server.keys.retain(|earlier| *earlier != key);
+            server.keys.push(key);
+            server.keys.drain(..server.keys.len().saturating_sub(limits::SERVER_KEYS_MAX));
+            self.dirty = true;
+        }
+    }
+
+    /// See [`crate::StateMachine::removed_server_with_key`].
+    pub(crate) fn removed_with_key(&self, key: KeyFingerprint) -> Option<&Name> {
+        let mut users = self.names.iter().filter(|(_, server)| server.keys.contains(&key));
+        let (name, _) = users.clone().next()?;
+        users.all(|(_, server)| server.entry.is_none()).then_some(name)
     }
 
     pub(crate) fn set_max_voters(&mut self, count: VoterCount) {

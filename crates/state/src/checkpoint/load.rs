@@ -151,11 +151,11 @@ impl Loader {
             Kind::Server => {
                 let record = records::decode_all::<ServerRecord<'_>>(value).map_err(bad("server"))?;
                 let name = Name::new(&String::from_utf8_lossy(ids))?;
-                let ServerRecord { address, replica_id, drained, declared_level, zone } = record;
+                let ServerRecord { address, replica_id, drained, declared_level, zone, keys } = record;
                 let zone = zone.map(Name::server).transpose()?;
                 let listed =
                     address.map(|address| ServerEntry { address: address.to_owned(), replica_id, drained, zone });
-                let named = ServerHistory { entry: listed, declared_level };
+                let named = ServerHistory { entry: listed, declared_level, keys };
                 self.catalog.servers.names.insert(name, named);
             }
             Kind::Retired => drop(self.catalog.servers.retired.insert(records::id_at(ids, 0))),
@@ -339,6 +339,7 @@ impl Loader {
             | Kind::TaskStats
             | Kind::KeptResult
             | Kind::WaitingLetter
+            | Kind::ParkedLetter
             | Kind::Head
             | Kind::HeldSlots
             | Kind::SlotWaiter
@@ -404,7 +405,7 @@ impl Loader {
             return Err(LoadError::Inconsistent("a subscriber is in another namespace than its topic"));
         }
         if let Some(subscribers) = catalog.topics.subscribers_mut(id) {
-            subscribers.insert(registration, (key, subscribed));
+            subscribers.insert(registration, (key, subscribed.clone()));
         }
         config(catalog, key)?.topics.insert(id, subscribed);
         Ok(())
@@ -417,7 +418,7 @@ impl Loader {
         let catalog = &mut self.catalog;
         let key = catalog.destinations.any_key(registration);
         let key = key.ok_or(LoadError::Inconsistent("a subscription has no registration"))?;
-        config(catalog, key)?.filters.insert(filter.clone(), subscribed);
+        config(catalog, key)?.filters.insert(filter.clone(), subscribed.clone());
         catalog.topics.subscribe(catalog.destinations.get(key).namespace, filter, registration, key, subscribed);
         Ok(())
     }
@@ -428,7 +429,7 @@ impl Loader {
             if !is_filter(filter) {
                 return Err(LoadError::Inconsistent("an ended subscription is invalid"));
             }
-            self.catalog.topics.subscribe(ended.namespace, filter.clone(), client, u32::MAX, *subscribed);
+            self.catalog.topics.subscribe(ended.namespace, filter.clone(), client, u32::MAX, subscribed.clone());
         }
         self.catalog.topics.end_filters(client, ended);
         Ok(())
@@ -493,6 +494,7 @@ impl Loader {
         if let Some(declared) = client.declared() {
             self.require_connection(declared.exclusive_to)?;
             self.catalog.lifetimes.insert(log.id(), declared);
+            self.catalog.waiting_letters.insert(log.id(), declared);
         }
         self.catalog.changes.unmeasured.push(self.catalog.destinations.insert(client));
         Ok(())
@@ -501,7 +503,7 @@ impl Loader {
     fn producer(&mut self, id: Id, record: OwnedProducerRecord) -> Result<(), LoadError> {
         let OwnedProducerRecord { registration, request_id, confirmed, last_used: used, last_checked: checked, .. } =
             record;
-        let OwnedProducerRecord { principal, outcomes, collected, receipts, .. } = record;
+        let OwnedProducerRecord { principal, outcomes, held_behind, collected, receipts, .. } = record;
         let destinations = &mut self.catalog.destinations;
         let owner =
             destinations.any_key(registration).ok_or(LoadError::Inconsistent("a producer has no registration"))?;
@@ -516,6 +518,7 @@ impl Loader {
             request_id,
             confirmed,
             outcomes,
+            held_behind,
             collected,
             receipts,
             last_used: used,

@@ -117,6 +117,7 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         | Kind::TaskStats
         | Kind::KeptResult
         | Kind::WaitingLetter
+        | Kind::ParkedLetter
         | Kind::Head
         | Kind::HeldSlots
         | Kind::SlotWaiter
@@ -223,6 +224,7 @@ impl IdRenewal {
                     outcomes: &record.outcomes,
                     collected: record.collected,
                     receipts: &record.receipts,
+                    held_behind: record.held_behind,
                 };
                 (Some(0), records::encode(&renewed))
             }
@@ -256,6 +258,7 @@ impl IdRenewal {
             | Kind::TaskStats
             | Kind::KeptResult
             | Kind::WaitingLetter
+            | Kind::ParkedLetter
             | Kind::Head
             | Kind::HeldSlots
             | Kind::SlotWaiter => return Ok(()),

@@ -91,6 +91,7 @@ pub(crate) fn membership(servers: &Servers, to: &mut impl Records) {
             drained: listed.is_some_and(|listed| listed.drained),
             declared_level: named.declared_level,
             zone: listed.and_then(|listed| listed.zone.as_deref()),
+            keys: named.keys.clone(),
         };
         to.put(Kind::Server, Id::Bytes(name.as_bytes()), &record);
     }
@@ -145,6 +146,7 @@ pub(crate) fn producer(producer: &Producer, to: &mut impl Records) {
         outcomes: &producer.outcomes,
         collected: producer.collected,
         receipts: &producer.receipts,
+        held_behind: producer.held_behind,
     };
     to.put(Kind::Producer, Id::Numbers(&[producer.id.0]), &record);
 }

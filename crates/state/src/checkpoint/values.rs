@@ -1,5 +1,6 @@
 //! The values of the catalog's checkpoint records.
 
+use restante_proto::security::auth::KeyFingerprint;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
@@ -57,6 +58,8 @@ pub(crate) struct ServerRecord<'a> {
     pub drained: bool,
     pub declared_level: FeatureLevel,
     pub zone: Option<&'a str>,
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub keys: Vec<KeyFingerprint>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -106,6 +109,8 @@ pub(crate) struct ProducerRecord<'a> {
     pub outcomes: &'a VecDeque<StoredOutcome>,
     pub collected: u64,
     pub receipts: &'a VecDeque<PendingReceipt>,
+    #[serde(with = "restante_proto::release::v0_4")]
+    pub held_behind: u64,
 }
 
 /// The owned form of [`ProducerRecord`], for decoding.
@@ -120,4 +125,6 @@ pub(crate) struct OwnedProducerRecord {
     pub outcomes: VecDeque<StoredOutcome>,
     pub collected: u64,
     pub receipts: VecDeque<PendingReceipt>,
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub held_behind: u64,
 }

@@ -16,7 +16,7 @@ use crate::index::annotations::{Annotation, ChainEnd, LateJob, Slot};
 use crate::index::delays::Due;
 use crate::index::jobs::{DeadJob, HeldSlots, SlotWaiter};
 use crate::index::keys::KeyedSend;
-use crate::index::letters::{Head, WaitingLetter};
+use crate::index::letters::{Head, ParkedLetter, WaitingLetter};
 use crate::index::log::{CopyKind, LogId, SpanRow};
 use crate::index::ranks::{RANK_LEVELS, RankNode};
 use crate::index::ready::ReadyRange;
@@ -287,6 +287,11 @@ impl Verifier {
                 self.subtract(Relation::PendingCopies, letter.span.run.0, 1);
                 (Relation::Letters, log, live)
             }
+            Kind::ParkedLetter => {
+                let parked: ParkedLetter = decode(&mut found.parked, key, value)?;
+                self.subtract(Relation::PendingCopies, parked.letter.span.run.0, 1);
+                (Relation::Letters, log, live)
+            }
             Kind::Mark => return decode::<Mark>(&mut found.marks, key, value).map(drop),
             Kind::UniqueJob => return decode::<UniqueJob>(&mut found.unique, key, value).map(drop),
             Kind::DeadJob => {
@@ -351,7 +356,7 @@ impl Verifier {
             let log = client.inbox.log.id().0;
             self.add(Relation::LogLength, log, inbox.backlog());
             self.add(Relation::LogLength, !log, inbox.usage.replayed);
-            self.add(Relation::Letters, log, client.declared().map_or(0, |it| it.waiting_dead_letters));
+            self.add(Relation::Letters, log, client.declared().map_or(0, |it| it.held_letters()));
             self.add(Relation::Tiered, log, client.tier().messages);
             self.add(Relation::RetainedMessages, log, inbox.retained.messages);
             self.add(Relation::Annotations, log, client.details().annotated.count);

@@ -171,14 +171,16 @@ pub enum Effect {
     Presence(NamespaceId, Box<PresenceEvent>),
     /// A login may have ended, or permissions or quotas have changed.
     AccessChanged,
-    /// An offline session or group has missed messages, because it has reached a limit.
-    OfflineSkipped {
+    /// The target of a route has missed messages, because it has reached a limit or the route is suspended.
+    TargetSkipped {
         /// Its namespace.
         namespace: NamespaceId,
-        /// The name of its client, or of the group's queue.
+        /// The name of its client or queue.
         name: Name,
-        /// Whether it is a group.
-        is_group: bool,
+        /// Whether it is a queue.
+        is_queue: bool,
+        /// Whether it is an offline MQTT session, or a group of such.
+        is_offline: bool,
         /// Number of messages.
         messages: u64,
     },

@@ -54,7 +54,7 @@ impl EffectHasher {
             }
             Effect::Skipped { origin, .. } => self.add_one(&(14, origin)),
             Effect::ConnectionEnded { connection } => self.add_one(&(15, connection)),
-            Effect::JobsEnded(_) | Effect::Changed { .. } | Effect::AccessChanged | Effect::OfflineSkipped { .. } => {}
+            Effect::JobsEnded(_) | Effect::Changed { .. } | Effect::AccessChanged | Effect::TargetSkipped { .. } => {}
             Effect::Stopped(_) | Effect::Resumed(_) => {}
         }
     }

@@ -14,11 +14,12 @@ use restante_proto::FeatureLevel;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Rules {
     is_0_2: bool,
+    is_before_0_4: bool,
 }
 
 impl Rules {
     pub fn at(level: FeatureLevel) -> Self {
-        Self { is_0_2: level < FeatureLevel::V0_3 }
+        Self { is_0_2: level < FeatureLevel::V0_3, is_before_0_4: level < FeatureLevel::V0_4 }
     }
 
     /// 0.2 cannot pause, so a state at `level` needs this one in order to be restored paused.
@@ -98,5 +99,41 @@ impl Rules {
     /// rescheduled, and at no other time.
     pub fn ends_cancellation_with_sweep(self) -> bool {
         !self.is_0_2
+    }
+
+    /// 0.3 keeps topics and `amq.topic` apart, so crossing is off in the namespaces that it creates.
+    pub fn crosses_topics(self) -> bool {
+        !self.is_before_0_4
+    }
+
+    /// 0.3 stores the publishes of an MQTT connection that follow a rejected one.
+    pub fn holds_rejected_sessions(self) -> bool {
+        !self.is_before_0_4
+    }
+
+    /// 0.3 lets every binding make publishers wait, and counts nothing that the target of a binding misses.
+    pub fn isolates_targets(self) -> bool {
+        !self.is_before_0_4
+    }
+
+    /// 0.3 routes a dead letter to all of its targets or to none, and polls while it waits.
+    pub fn parks_dead_letters(self) -> bool {
+        !self.is_before_0_4
+    }
+
+    /// 0.3 does not check again that the owner of a dead-letter exchange may consume, lets an override act for the queue's creator,
+    /// and follows `CC` and `BCC` to any queue that the owner of a route may send to.
+    pub fn checks_route_authors(self) -> bool {
+        !self.is_before_0_4
+    }
+
+    /// 0.3 gives a subscription, a schedule and a dead-letter queue's route to the last user who has stated it.
+    pub fn adds_owners(self) -> bool {
+        !self.is_before_0_4
+    }
+
+    /// 0.3 lets every caller without a connection change an exclusive queue.
+    pub fn locks_exclusive_queues(self) -> bool {
+        !self.is_before_0_4
     }
 }

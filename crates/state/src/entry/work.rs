@@ -210,4 +210,9 @@ pub enum Work {
     Length,
     /// Discards the dead letters that a deleted queue could not route: their running number.
     DeletedLetters,
+    /// Moves the parked dead letters that a queue can take, and discards those of its own whose targets are deleted: the number that
+    /// the step has dealt with.
+    ParkedLetters,
+    /// Discards the parked dead letters of a deleted queue: the log of the next one's target, and its running number.
+    DeletedParkedLetters,
 }

@@ -7,7 +7,7 @@ use restante_proto::storage::records::Change;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::letters::{Head, WaitingLetter};
+use super::letters::{Head, ParkedLetter, WaitingLetter};
 use super::log::LogId;
 use super::records::Kind;
 use super::relations::{Dependent, DependsOn, JobKey, KeptResult, Mark, Node, UniqueJob};
@@ -53,9 +53,10 @@ macro_rules! rows {
 
 rows!(Node true, KeptResult false, DependsOn false, Dependent true, Mark true, UniqueJob false);
 rows!(DeadJob true, TaskStats true, HeldSlots false, SlotWaiter true, WaitingLetter false, Head false);
+rows!(ParkedLetter true);
 
 macro_rules! tables {
-    ($($table:ident: $type:ty,)*) => {
+    ($($(#[$added:meta])? $table:ident: $type:ty,)*) => {
         #[derive(Debug, Default)]
         pub(crate) struct JobTables {
             $(pub $table: $type,)*
@@ -66,7 +67,7 @@ macro_rules! tables {
         /// The part of the checkpoint's record that describes the [`JobTables`].
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
         pub(crate) struct JobsRecord {
-            $(pub $table: Summary,)*
+            $($(#[$added])? pub $table: Summary,)*
             pub turn: u64,
         }
 
@@ -118,6 +119,8 @@ tables! {
     slot_waiters: Table<4, SlotWaiter>,
     letters: Table<2, WaitingLetter>,
     heads: Table<1, Head>,
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    parked: Table<3, ParkedLetter>,
 }
 
 impl JobTables {

@@ -105,6 +105,7 @@ impl TimerKey {
             Sweep::DeletedResults { .. } => 6,
             Sweep::EndedFilters => 7,
             Sweep::DeletedLetters { .. } => 8,
+            Sweep::DeletedParkedLetters => 9,
         };
         Self::trim(log, u64::MAX / 2 + kind)
     }
@@ -188,6 +189,8 @@ pub(crate) enum Sweep {
     EndedFilters,
     /// The waiting dead letters with these numbers, whose queue was deleted.
     DeletedLetters { numbers: Range<u64> },
+    /// The parked dead letters of a queue that was deleted.
+    DeletedParkedLetters,
 }
 
 impl Timer {

@@ -4,10 +4,10 @@ use std::io;
 
 use restante_proto::routing::headers::Envelope;
 use restante_proto::{Id, Offset};
-use rustc_hash::FxHashSet;
 
 use super::work::Logs;
 use crate::catalog::destination::{Destination, Role};
+use crate::catalog::router::Route;
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
@@ -17,30 +17,6 @@ use crate::index::deadline::Deadline;
 use crate::index::inline::Inline;
 use crate::index::log::{CopyKind, Located, Span};
 use crate::index::reason::ReleaseReason;
-
-/// The keys of the destinations that a send affects.
-#[derive(Default)]
-pub(crate) struct Route {
-    /// The inboxes and queues that get a copy, in the order of their ids.
-    pub recipients: Vec<u32>,
-    /// The subscribers among them that would reject a publish instead of skipping it.
-    pub rejecting: FxHashSet<u32>,
-    /// The offline sessions among the recipients.
-    pub offline: Vec<u32>,
-    /// Those that get none because they are full, or their subscriptions are suspended.
-    pub skipped: Vec<u32>,
-    /// Number of further subscribers that get none because of the fan-out limit.
-    pub omitted: usize,
-    /// The logs that retain the topic. A publish ack has the offset in the last one.
-    pub logs: Vec<u32>,
-}
-
-impl Route {
-    /// Number of subscribers that get no copy.
-    pub fn missed(&self) -> u32 {
-        u32::try_from(self.skipped.len() + self.omitted).unwrap_or(u32::MAX)
-    }
-}
 
 /// Messages that are about to enter a log. Their run must be stored already, unless they are inline.
 #[derive(Clone, Copy)]
@@ -59,6 +35,26 @@ impl Logs<'_> {
         COPY_UNITS * keys.filter(|key| !self.catalog.destinations.get(**key).role.is_inbox()).count() as u64
     }
 
+    /// Counts `count` messages for each target that `route` leaves out.
+    pub(super) fn count_skipped(&mut self, route: &Route, count: u64, emit: EffectSink<'_>) {
+        for key in &route.skipped {
+            self.count_received(*key, count);
+            self.count_ended(*key, ReleaseReason::Skipped, count);
+            let Destination { namespace, name, role, .. } = self.catalog.destinations.get(*key);
+            emit(Effect::TargetSkipped {
+                namespace: *namespace,
+                name: name.clone(),
+                is_queue: *role == Role::Queue,
+                is_offline: self.catalog.is_offline(*key),
+                messages: count,
+            });
+        }
+        let totals = &mut self.index.counts.counters;
+        let omitted = count * route.omitted as u64;
+        totals.received = totals.received.wrapping_add(omitted);
+        ReleaseReason::Skipped.add_to(totals, omitted);
+    }
+
     /// Appends a stored run along its route. Returns its offset in the last retained log, or else in the last recipient.
     pub(crate) fn distribute(
         &mut self,
@@ -68,23 +64,7 @@ impl Logs<'_> {
         emit: EffectSink<'_>,
     ) -> io::Result<Option<Offset>> {
         let count = u64::from(arrival.span.count);
-        for key in &route.skipped {
-            self.count_received(*key, count);
-            self.count_ended(*key, ReleaseReason::Skipped, count);
-            if self.catalog.is_offline(*key) {
-                let Destination { namespace, name, role, .. } = self.catalog.destinations.get(*key);
-                emit(Effect::OfflineSkipped {
-                    namespace: *namespace,
-                    name: name.clone(),
-                    is_group: *role == Role::Queue,
-                    messages: count,
-                });
-            }
-        }
-        let totals = &mut self.index.counts.counters;
-        let omitted = count * route.omitted as u64;
-        totals.received = totals.received.wrapping_add(omitted);
-        ReleaseReason::Skipped.add_to(totals, omitted);
+        self.count_skipped(route, count, emit);
         let retained = Arrival { span: Span { copy: CopyKind::Retained, ..arrival.span }, ..arrival };
         let copies =
             route.recipients.iter().map(|key| (*key, arrival)).chain(route.logs.iter().map(|key| (*key, retained)));
@@ -99,6 +79,7 @@ impl Logs<'_> {
         if let Some(expires_at) = expires_at.filter(|_| !slots.is_empty()) {
             self.expire_later(arrival.span.run, expires_at, slots)?;
         }
+        route.dead_lettering.iter().try_for_each(|key| self.refuse_last(*key))?;
         Ok(last)
     }
 

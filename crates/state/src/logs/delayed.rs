@@ -18,23 +18,24 @@ use std::ops::Bound;
 
 use restante_proto::limits::{FANOUT_MAX, POSTPONE_MS};
 use restante_proto::messaging::mqtt_topic::is_reserved;
-use restante_proto::messaging::sharing::{Address, WhenFull};
+use restante_proto::messaging::sharing::Address;
 use restante_proto::queue::History;
 use restante_proto::request::operation::Outcome;
 use restante_proto::security::permission::{Action, Kind, Permission};
 use restante_proto::{ErrorCode, Id, NamespaceId, Offset, Sequence};
 
-use super::append::{Arrival, Route};
+use super::append::Arrival;
 use super::timers::DueTimers;
 use super::work::{Logs, log_or_zero};
 use crate::catalog::destination::{Role, counted_bytes};
 use crate::catalog::queuing::jobs::{FoundJob, Place};
+use crate::catalog::router::{self, Load, Route, Routed, Verdict};
 use crate::entry::budget::{Task, Turn};
 use crate::entry::context::{EffectSink, RequestError};
 use crate::entry::work::{END, Position, Work};
 use crate::index::deadline::Deadline;
 use crate::index::delays::{Delayed, DelayedTo, scheduled_log};
-use crate::index::log::{CopyKind, Span};
+use crate::index::log::{CopyKind, Located, Span};
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
 use crate::index::timers::{Timer, TimerKey, TimerKind, delay_key};
@@ -367,38 +368,38 @@ impl Logs<'_> {
         let bytes = self.index.content_bytes(delayed.span)?;
         let sender = delayed.owner.unwrap_or_default();
         let cost = counted_bytes(1, bytes);
-        let audience = self.catalog.audience(namespace, topic.as_deref(), sender, delayed.is_at_most_once);
+        let crosses = topic.as_ref().is_some_and(|topic| router::crosses_to_bindings(self.catalog, namespace, topic));
+        let (head, payload_bytes) =
+            if crosses { self.read_head(&Located::new(0, delayed.span), turn)? } else { Default::default() };
+        let load = Load { bytes, payload_bytes: payload_bytes.into(), ..Load::default() };
+        let routed = Routed { namespace, sender, head: &head, is_at_most_once: delayed.is_at_most_once };
+        let found = router::for_topic(self.catalog, topic.as_deref(), routed);
         if self.budget.is_shared() {
-            let copies = self.copy_units(audience.subscribers.iter().map(|(key, _)| key));
-            self.budget.spend_units(turn, audience.units + copies);
+            let copies = self.copy_units(found.targets.iter().map(|target| &target.key));
+            self.budget.spend_units(turn, found.units + copies);
         } else {
-            self.budget.spend(turn, audience.lookups as u64);
+            self.budget.spend(turn, found.lookups as u64);
         }
-        let mut route = Route {
-            logs: topic.map_or_else(Vec::new, |name| self.catalog.destinations.logs_of_topic(namespace, &name)),
-            omitted: audience.omitted + audience.subscribers.len().saturating_sub(FANOUT_MAX),
-            ..Route::default()
-        };
+        let mut route = Route::to_logs_of(&found);
+        route.omitted += found.targets.len().saturating_sub(FANOUT_MAX);
         let mut budget = self.catalog.budget(namespace, None);
-        for (key, policy) in audience.subscribers.into_iter().take(FANOUT_MAX) {
+        for target in found.targets.into_iter().take(FANOUT_MAX) {
             let catalog = &*self.catalog;
-            let owner = self.catalog.destinations.get(key).account;
+            let owner = catalog.destinations.get(target.key).account;
             // The first copy takes the place of the scheduled message.
             let mut has_share = || {
                 budget.as_mut().is_none_or(|budget| {
-                    budget.admits_move(catalog, sender, key, cost)
+                    budget.admits_move(catalog, sender, target.key, cost)
                         && (budget.claim_with_reserve(catalog, owner, cost) || route.recipients.is_empty())
                 })
             };
-            let fits_offline = || policy.is_some_and(|it| !it.is_offline || catalog.fits_offline(key, cost, 0));
-            let receives = match policy.map(|it| it.when_full) {
-                None => false,
-                Some(WhenFull::Skip) => !catalog.is_full(key, bytes, 0) && fits_offline() && has_share(),
-                Some(WhenFull::Reject) if is_will => has_share(),
-                Some(WhenFull::Reject) if has_share() => true,
-                Some(WhenFull::Reject) => return Ok(None),
+            let verdict = match target.verdict(catalog, load) {
+                missed @ (Verdict::Skip | Verdict::Suspended) => missed,
+                verdict if has_share() => verdict,
+                _ if target.holds_up_publishers() && !is_will => return Ok(None),
+                _ => Verdict::Skip,
             };
-            if receives { &mut route.recipients } else { &mut route.skipped }.push(key);
+            route.add(target, verdict);
         }
         Ok(Some(route))
     }

@@ -10,9 +10,9 @@ use restante_proto::job::JobState;
 use restante_proto::job::dependencies::{OnFailure, WaitProgress};
 use restante_proto::{Id, Time};
 
-use super::append::Route;
 use super::work::Logs;
 use crate::catalog::queuing::jobs::recorded_job;
+use crate::catalog::router::Route;
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::work::{Work, WorkBudget};

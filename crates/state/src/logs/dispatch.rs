@@ -7,6 +7,7 @@
 
 use std::io;
 
+use restante_proto::limits::DEAD_LETTER_RETRY_MS;
 use restante_proto::routing::arguments::LengthOverflow;
 use restante_proto::{Id, Time};
 
@@ -116,6 +117,22 @@ impl Logs<'_> {
         .into_iter()
         .flatten()
         .min())
+    }
+
+    /// Sets the timers of the queues whose wait for dead letters the entry may have ended. A timer that fires soon stays.
+    pub(crate) fn wake_for_letters(&mut self) -> io::Result<()> {
+        let soon = Time(self.catalog.time.0.saturating_add(DEAD_LETTER_RETRY_MS.1));
+        for log in self.catalog.waiting_letters.take_woken() {
+            if let Some(key) = self.catalog.owner_of(log).filter(|_| self.catalog.rules().parks_dead_letters())
+                && let timer = self.catalog.queue(key)?.review_at
+                && timer.is_none_or(|at| at > soon)
+                && let Some(due) = self.letters_due(key).filter(|due| timer.is_none_or(|at| *due < at))
+            {
+                self.set_queue_timer(key, Some(due))?;
+            }
+        }
+        self.catalog.measure();
+        Ok(())
     }
 
     pub(crate) fn set_queue_timer(&mut self, key: u32, at: Option<Time>) -> io::Result<()> {

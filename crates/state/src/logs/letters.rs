@@ -1,7 +1,7 @@
 //! Holds the dead letters of declared queues until they are routed.
 //!
-//! They wait in the order of their deaths, and count against their queue's quota. Only the first is ever examined, so a full
-//! target costs the same however many wait for it.
+//! They wait in the order of their deaths, and count against their queue's quota. Only the first is ever examined, so a wait
+//! costs the same however many there are.
 
 use std::io;
 
@@ -47,17 +47,32 @@ impl Logs<'_> {
         let annotation = Annotation { history, failures, lacks_dependencies, ..Annotation::default() };
 
         self.index.add_copy(message, CopyKind::Moved)?;
-        self.catalog.destination_mut(key).inbox.reserve(1, self.index.bytes_of(message)? as u32);
-        let charged = &mut self.catalog.queue_mut(key)?.error_bytes;
-        *charged = charged.saturating_add(annotation.error_bytes());
-        self.index.changed_text_bytes += annotation.error_bytes();
+        self.reserve_for_letter(key, self.index.bytes_of(message)?, &annotation)?;
+        self.catalog.waiting_letters.set_unrouted(log, true);
         let declared = self.rule_state(key)?;
         let number = declared.letters().end;
         declared.waiting_dead_letters = declared.waiting_dead_letters.saturating_add(1);
         let span = Span { copy: CopyKind::Moved, ..message.span };
         self.index.jobs.letters.insert([log.0, number], WaitingLetter { span, labels, reason, annotation });
-        self.work.headroom = None;
         self.review_later(key);
+        Ok(())
+    }
+
+    /// Counts a dead letter whose content has `bytes` bytes against the queue at `key`.
+    pub(super) fn reserve_for_letter(&mut self, key: u32, bytes: u64, annotation: &Annotation) -> io::Result<()> {
+        self.catalog.destination_mut(key).inbox.reserve(1, bytes as u32);
+        let charged = &mut self.catalog.queue_mut(key)?.error_bytes;
+        *charged = charged.saturating_add(annotation.error_bytes());
+        self.index.changed_text_bytes += annotation.error_bytes();
+        self.work.headroom = None;
+        Ok(())
+    }
+
+    /// Undoes [`Self::reserve_for_letter`].
+    pub(super) fn unreserve_for_letter(&mut self, key: u32, bytes: u64, annotation: &Annotation) -> io::Result<()> {
+        self.catalog.destination_mut(key).inbox.unreserve(1, bytes as u32);
+        let charged = &mut self.catalog.queue_mut(key)?.error_bytes;
+        *charged = charged.saturating_sub(annotation.error_bytes());
         Ok(())
     }
 
@@ -67,13 +82,13 @@ impl Logs<'_> {
         let letter = letter.ok_or_else(|| inconsistent("a dead letter is missing"))?;
         let bytes = self.index.release(letter.span, None)?;
         let Some(key) = self.catalog.owner_of(log) else { return Ok(()) };
-        self.catalog.destination_mut(key).inbox.unreserve(1, bytes as u32);
-        let charged = &mut self.catalog.queue_mut(key)?.error_bytes;
-        *charged = charged.saturating_sub(letter.annotation.error_bytes());
+        self.unreserve_for_letter(key, bytes, &letter.annotation)?;
         let declared = self.rule_state(key)?;
         declared.waiting_dead_letters = declared.waiting_dead_letters.saturating_sub(1);
         declared.first_letter = number.saturating_add(1);
         declared.blocked = None;
+        let has_more = declared.waiting_dead_letters > 0;
+        self.catalog.waiting_letters.set_unrouted(log, has_more);
         Ok(())
     }
 }

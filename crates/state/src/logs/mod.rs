@@ -17,6 +17,8 @@ mod last_values;
 pub(crate) mod leases;
 mod letters;
 mod nodes;
+mod overflow;
+mod parked;
 mod ready;
 mod receipts;
 mod regrouping;

@@ -1,40 +1,49 @@
 //! Routes the dead letters of declared queues through their exchanges.
 //!
-//! This is a step of its own near the end of an entry, so a death never recurses into another queue. A dead letter reaches
-//! all of its targets at once, or waits.
+//! This is a step of its own near the end of an entry, so a death never recurses into another queue. A dead letter is matched
+//! once. The copy for a target that cannot take it is [parked](super::parked), and the other targets get theirs.
 
 use std::io;
 
-use restante_proto::limits::{DEAD_LETTER_RETRY_MS, DEATHS_MAX};
+use restante_proto::limits::{DEAD_LETTER_BACKOFF_MS_MAX, DEAD_LETTER_RETRY_MS, DEATHS_MAX};
 use restante_proto::routing::headers::Envelope;
-use restante_proto::routing::{Death, DeathReason, Rerouted};
-use restante_proto::{Id, Name, Offset, Time, Timestamp};
+use restante_proto::routing::{Death, DeathReason, Rerouted, TOPIC_EXCHANGE};
+use restante_proto::{Id, Name, Time, Timestamp};
 
-use super::append::Arrival;
+use super::parked::{Passage, passage};
 use super::work::Logs;
-use crate::catalog::amqp::declared::Blocked;
-use crate::catalog::amqp::lengths::Admission;
+use crate::catalog::amqp::declared::{Blocked, Declared};
 use crate::catalog::destination::{Destination, counted_bytes};
+use crate::catalog::router::{self, Found, Load, Route, Target, Verdict, permissions};
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
-use crate::entry::work::{Work, WorkBudget};
-use crate::index::annotations::Annotation;
-use crate::index::letters::WaitingLetter;
+use crate::entry::work::Work;
+use crate::index::letters::{Needs, ParkedLetter, WaitingLetter};
 use crate::index::log::Located;
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
 
-/// The bytes of a dead letter's history that one unit of work copies.
-const HISTORY_BYTES_PER_UNIT: u64 = 128;
+/// Where the copies of one dead letter go.
+#[derive(Default)]
+struct Plan {
+    /// The targets that take theirs now.
+    delivered: Vec<(u32, (Load, Verdict))>,
+    parked: Vec<(u32, Needs)>,
+    /// The targets that miss it.
+    missed: Route,
+}
 
-/// The route by which a message that has never died has arrived in `queue`.
-fn first_route(envelope: &Envelope<'_>, queue: &Name) -> Rerouted {
+/// The route by which a message that has never died has arrived in `queue`. A `topic` counts as the routing key.
+fn first_route(mut envelope: Envelope<'_>, topic: Option<&Name>, queue: &Name) -> Rerouted {
+    if topic.is_some() {
+        envelope.exchange = envelope.exchange.or(Some(TOPIC_EXCHANGE));
+    }
     let default_key = if envelope.exchange.is_some() { "" } else { queue.as_str() };
     // Other protocols can set these headers to any text.
     let short = |text: &str| text[..text.floor_char_boundary(u8::MAX.into())].to_owned();
     Rerouted {
         exchange: short(envelope.exchange.unwrap_or_default()),
-        routing_key: short(envelope.routing_key.unwrap_or(default_key)),
+        routing_key: short(topic.map(Name::as_str).or(envelope.routing_key).unwrap_or(default_key)),
         has_copies: true,
         deaths: Vec::new(),
         previous_exchange: String::new(),
@@ -102,42 +111,52 @@ impl Logs<'_> {
         Ok(())
     }
 
-    /// Removes the message at `offset`, which is not leased, because of its queue's length limit.
-    pub(super) fn drop_for_length(&mut self, key: u32, offset: u64) -> io::Result<()> {
-        let message = self.unready(key, self.message_at(key, offset)?)?;
-        self.hold_letters(key, &message, DeathReason::MaxLength)?;
-        self.remove_first(key, offset, offset, Some(ReleaseReason::Dropped)).map(drop)
-    }
-
-    /// Dead-letters the message that was just appended after [`Admission::DeadLetter`].
-    pub(crate) fn refuse_last(&mut self, key: u32) -> io::Result<()> {
-        self.drop_for_length(key, self.catalog.destinations.get(key).inbox.end())
-    }
-
     /// Whether the queue at `key` has dead letters to route, or may have expired messages that are yet to become such.
     pub(crate) fn has_dead_letters_left(&mut self, key: u32) -> io::Result<bool> {
-        Ok(self.catalog.destinations.get(key).dead_letter_exchange().is_some()
-            && (self.letters_due(key).is_some()
-                || self.has_stopped_timers(Work::Expiry)
-                || self.exceeds_max_age(key)?))
+        let queue = self.catalog.destinations.get(key);
+        Ok(queue.declared().is_some_and(|it| !it.parked.is_empty())
+            || queue.dead_letter_exchange().is_some()
+                && (queue.declared().is_some_and(Declared::holds_letters)
+                    || self.has_stopped_timers(Work::Expiry)
+                    || self.exceeds_max_age(key)?))
+    }
+
+    /// Whether the dead letters of the queue at `key` sleep until a permission or the owners of their route change.
+    fn is_route_suspended(&self, key: u32) -> bool {
+        let queue = self.catalog.destinations.get(key);
+        self.catalog.rules().parks_dead_letters()
+            && queue.dead_letter_exchange().is_some()
+            && !permissions::may_dead_letter(self.catalog, queue, &[])
     }
 
     /// When the queue at `key` next tries to route a dead letter.
-    pub(super) fn letters_due(&self, key: u32) -> Option<Time> {
+    fn routing_due(&self, key: u32) -> Option<Time> {
         let declared = self.catalog.destinations.get(key).declared().filter(|it| it.waiting_dead_letters > 0)?;
-        Some(declared.blocked.map_or(Time(0), |blocked| blocked.until).max(self.catalog.time))
+        let due = declared.blocked.map_or(Time(0), |blocked| blocked.until).max(self.catalog.time);
+        (!self.is_route_suspended(key)).then_some(due)
     }
 
-    /// Routes the dead letters of the queues that are about to be reviewed. Each gets an equal part of the budget.
+    /// When the queue at `key` next routes a dead letter, or takes one that is parked.
+    pub(super) fn letters_due(&mut self, key: u32) -> Option<Time> {
+        self.routing_due(key).into_iter().chain(self.parked_due(key)).min()
+    }
+
+    /// Moves the dead letters of and for the queues that are about to be reviewed. Each gets an equal part of the budget.
     pub(super) fn route_due_letters(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
-        if self.index.jobs.letters.len() == 0 || self.catalog.paused_at.is_some() {
+        if self.index.jobs.letters.len() + self.index.jobs.parked.len() == 0 || self.catalog.paused_at.is_some() {
             return Ok(());
         }
-        let reviewed = self.to_review.iter().filter_map(|log| self.catalog.owner_of(*log));
-        let due = Vec::from_iter(reviewed.filter(|key| self.letters_due(*key) == Some(self.catalog.time)));
+        let now = Some(self.catalog.time);
+        let mut due = Vec::from_iter(self.to_review.iter().filter_map(|log| self.catalog.owner_of(*log)));
+        due.retain(|key| self.letters_due(*key) == now);
         for (key, queues) in due.iter().zip((1..=due.len() as u64).rev()) {
             let units = self.budget.units_left(self.turn(Task::Reroute, *key));
-            self.route_letters(*key, units - units.div_ceil(queues), emit)?;
+            let spared = units - units.div_ceil(queues);
+            let routes = self.routing_due(*key) == now;
+            self.move_parked(*key, spared, emit)?;
+            if routes {
+                self.route_letters(*key, spared, emit)?;
+            }
         }
         Ok(())
     }
@@ -146,6 +165,11 @@ impl Logs<'_> {
     pub(super) fn route_letters(&mut self, key: u32, spared: u64, emit: EffectSink<'_>) -> io::Result<()> {
         let turn = self.turn(Task::Reroute, key);
         let now = self.catalog.time;
+        let (least_ms, most_ms) = DEAD_LETTER_RETRY_MS;
+        let most_ms = if self.catalog.rules().parks_dead_letters() { DEAD_LETTER_BACKOFF_MS_MAX } else { most_ms };
+        if self.is_route_suspended(key) {
+            return Ok(());
+        }
         while let Some(number) = self.catalog.destinations.get(key).declared().and_then(|it| it.letters().next()) {
             if self.budget.units_left(turn) <= spared {
                 self.report_stop_in(Work::Rerouting, key, number);
@@ -155,7 +179,7 @@ impl Logs<'_> {
             if !self.route_letter(key, number, emit)? {
                 let blocked = &mut self.rule_state(key)?.blocked;
                 let since = blocked.map_or(now, |blocked| blocked.since);
-                let wait_ms = now.0.saturating_sub(since.0).clamp(DEAD_LETTER_RETRY_MS.0, DEAD_LETTER_RETRY_MS.1);
+                let wait_ms = now.0.saturating_sub(since.0).clamp(least_ms, most_ms);
                 *blocked = Some(Blocked { since, until: Time(now.0.saturating_add(wait_ms)) });
                 break;
             }
@@ -173,89 +197,131 @@ impl Logs<'_> {
             return self.release_letter(log, number).map(|()| true);
         }
         let letter = self.index.jobs.letters.get([log.0, number])?;
-        let WaitingLetter { span, labels, reason, mut annotation } =
-            letter.ok_or_else(|| inconsistent("a dead letter is missing"))?.into_owned();
-        let (head, payload_bytes) = self.read_head(&Located::new(0, span), turn)?;
-        let envelope = Envelope::of(&head);
+        let mut letter = letter.ok_or_else(|| inconsistent("a dead letter is missing"))?.into_owned();
+        let (head, payload_bytes) = self.read_head(&Located::new(0, letter.span), turn)?;
+        let run = self.index.runs.get(letter.span.run)?;
+        let sender = run.origin.map(|origin| origin.sender);
+        let topic = run.topic().filter(|_| self.catalog.rules().crosses_topics());
         let queue = self.catalog.destinations.get(key);
-        let history = annotation.history.get_or_insert_default();
-        let route = history.rerouted.get_or_insert_with(|| Box::new(first_route(&envelope, &queue.name)));
-        add_death(route, queue, reason, history.dead_letter.as_ref().map_or(self.catalog.utc, |dead| dead.at));
+        let history = letter.annotation.history.get_or_insert_default();
+        let route =
+            history.rerouted.get_or_insert_with(|| Box::new(first_route(Envelope::of(&head), topic, &queue.name)));
+        add_death(route, queue, letter.reason, history.dead_letter.as_ref().map_or(self.catalog.utc, |dead| dead.at));
+        let route = Rerouted::clone(route);
 
-        let copy_keys = envelope.copy_keys.iter().copied().filter(|_| route.has_copies);
-        let keys = Vec::from_iter([route.routing_key.as_str()].into_iter().chain(copy_keys));
-        let Some(matched) = self.catalog.match_exchange(namespace, &route.exchange, &keys, &head) else {
+        let Some(found) = router::for_dead_letter(self.catalog, namespace, &route, (sender, &head)) else {
             return self.release_letter(log, number).map(|()| true);
         };
-        self.budget.spend_units(turn, matched.units + matched.queues.len() as u64);
-        if !matched.is_complete || !self.catalog.may_route(key, &route.exchange, &matched.queues) {
-            return Ok(false);
-        }
-        let bytes = self.index.content_bytes(span)?;
-        let mut targets = Vec::new();
-        for &target in &matched.queues {
-            let name = &self.catalog.destinations.get(target).name;
-            let returns = route.deaths.iter().any(|death| death.queue == *name);
-            if is_cycle(&route.deaths, name) || (returns && annotation.lacks_dependencies) {
-                continue;
-            }
-            let is_full = self.catalog.is_full_for_letter(target, bytes, returns);
-            match self.catalog.admission_by_length(target, payload_bytes.into(), is_full) {
-                Admission::Refuse | Admission::Full => return Ok(false),
-                admission => targets.push((target, admission)),
-            }
-        }
-        if !self.has_shares_for(key, &targets, counted_bytes(1, bytes)) {
-            return Ok(false);
-        }
+        self.budget.spend_units(turn, found.units + found.targets.len() as u64);
+        let needs = Needs {
+            bytes: self.index.content_bytes(letter.span)?,
+            payload_bytes: payload_bytes.into(),
+            returns: false,
+            is_named: route.exchange.is_empty(),
+            routed_in: self.catalog.applied,
+        };
+        let targets = self.letter_targets(&found, &route, &letter, needs);
+        let plan = match self.catalog.rules().parks_dead_letters() {
+            _ if found.is_incomplete => None,
+            true => self.plan_each(key, &route, targets, needs.bytes),
+            false => self.plan_all_or_none(key, &found, targets, needs),
+        };
+        let Some(Plan { delivered, parked, missed }) = plan else { return Ok(false) };
 
-        self.catalog.count_routed(namespace, &route.exchange, 1, matched.queues.is_empty());
-        let arrival = Arrival { span, bytes, priority: self.index.runs.get(span.run)?.priority(), labels: &[labels] };
-        self.index.add_copies(span, targets.len() as u32)?;
+        self.catalog.count_routed(namespace, &route.exchange, 1, found.is_unroutable());
+        self.index.add_copies(letter.span, (delivered.len() + parked.len()) as u32)?;
         self.release_letter(log, number)?;
-        for (target, admission) in targets {
-            self.budget.spend_units(turn, WorkBudget::ROW + annotation.error_bytes() / HISTORY_BYTES_PER_UNIT);
-            self.append_letter(target, arrival, annotation.clone(), emit)?;
-            if admission == Admission::DeadLetter {
-                self.refuse_last(target)?;
-            }
+        self.count_skipped(&Route { omitted: found.omitted, ..missed }, 1, emit);
+        for (target, needs) in parked {
+            self.park(key, number, target, ParkedLetter { letter: letter.clone(), needs })?;
         }
+        delivered.into_iter().try_for_each(|(target, judged)| self.append_letter(target, &letter, judged, emit))?;
         Ok(true)
     }
 
-    /// Whether the storage limits allow a copy in each of `targets`. The first takes the place of the dead letter.
-    fn has_shares_for(&mut self, key: u32, targets: &[(u32, Admission)], cost: u64) -> bool {
-        let Destination { namespace, account, .. } = *self.catalog.destinations.get(key);
-        let Some(mut budget) = self.catalog.budget(namespace, None) else { return true };
-        let catalog = &*self.catalog;
-        targets.iter().enumerate().all(|(position, (target, _))| {
-            budget.admits_move(catalog, account, *target, cost)
-                && (position == 0
-                    || budget.claim_with_reserve(catalog, catalog.destinations.get(*target).account, cost))
-        })
+    /// The targets of a dead letter that it may enter, each with what it needs there.
+    fn letter_targets(
+        &self,
+        found: &Found,
+        route: &Rerouted,
+        letter: &WaitingLetter,
+        needs: Needs,
+    ) -> Vec<(Target, Needs)> {
+        let entered = found.targets.iter().filter_map(|target| {
+            let name = &self.catalog.destinations.get(target.key).name;
+            let returns = route.deaths.iter().any(|death| death.queue == *name);
+            let is_barred = is_cycle(&route.deaths, name) || (returns && letter.annotation.lacks_dependencies);
+            (!is_barred).then_some((*target, Needs { returns, ..needs }))
+        });
+        entered.collect()
     }
 
-    fn append_letter(
+    /// Decides on each copy by itself. Returns `None` if the storage limits leave no room to park one that must not be skipped.
+    fn plan_each(&mut self, key: u32, route: &Rerouted, targets: Vec<(Target, Needs)>, bytes: u64) -> Option<Plan> {
+        let Destination { namespace, account, .. } = *self.catalog.destinations.get(key);
+        let mut budget = self.catalog.budget(namespace, None);
+        let catalog = &*self.catalog;
+        let cost = counted_bytes(1, bytes);
+        let mut plan = Plan::default();
+        for (target, needs) in targets {
+            let to = catalog.destinations.get(target.key);
+            // The sender has chosen the further keys, so a dead letter does not wait for the permission to follow one.
+            let is_forbidden_copy = needs.is_named
+                && *to.name != *route.routing_key
+                && !permissions::may_dead_letter(catalog, catalog.destinations.get(key), &[&to.name]);
+            if target.policy.is_none() || is_forbidden_copy {
+                plan.missed.add(target, Verdict::Suspended);
+                continue;
+            }
+            // The first copy takes the place of the dead letter.
+            let is_first = plan.delivered.is_empty() && plan.parked.is_empty();
+            let admits_move = budget.as_ref().is_none_or(|it| it.admits_move(catalog, account, target.key, cost));
+            let mut claim =
+                |owner| is_first || budget.as_mut().is_none_or(|it| it.claim_with_reserve(catalog, owner, cost));
+            if !self.has_lane(key, target.key)
+                && let Passage::Open(load, verdict) = passage(catalog, key, target.key, needs)
+                && admits_move
+                && claim(to.account)
+            {
+                plan.delivered.push((target.key, (load, verdict)));
+            } else if (target.holds_up_publishers() || self.has_spare_quota(key, plan.parked.len() as u64 + 1, bytes))
+                && claim(account)
+            {
+                plan.parked.push((target.key, needs));
+            } else if target.holds_up_publishers() {
+                return None;
+            } else {
+                plan.missed.add(target, Verdict::Skip);
+            }
+        }
+        Some(plan)
+    }
+
+    /// The rule of 0.3: returns `None` unless all targets take the dead letter now.
+    fn plan_all_or_none(
         &mut self,
         key: u32,
-        arrival: Arrival<'_>,
-        Annotation { history, failures, lacks_dependencies, .. }: Annotation,
-        emit: EffectSink<'_>,
-    ) -> io::Result<()> {
-        self.free_capacity(key, arrival.bytes, 0, emit)?;
-        self.count_received(key, 1);
-        let Offset(offset) = self.append(key, arrival)?;
-        // It is not listed by its task, so a search for dead letters must examine it.
-        self.catalog.queue_mut(key)?.jobs.listed_from = None;
-        let now = self.catalog.time;
-        let applied = self.catalog.applied;
-        self.history_mut(key, offset)?;
-        self.change_annotation(key, offset, |copy| {
-            copy.history = history;
-            copy.failures = failures;
-            copy.lacks_dependencies = lacks_dependencies;
-            copy.moved_at = Some(now);
-            copy.failed_in = applied;
-        })
+        found: &Found,
+        targets: Vec<(Target, Needs)>,
+        needs: Needs,
+    ) -> Option<Plan> {
+        let Destination { namespace, account, .. } = *self.catalog.destinations.get(key);
+        let mut budget = self.catalog.budget(namespace, None);
+        let catalog = &*self.catalog;
+        let named = found.targets.iter().filter(|_| needs.is_named).map(|it| &catalog.destinations.get(it.key).name);
+        permissions::may_dead_letter(catalog, catalog.destinations.get(key), &Vec::from_iter(named)).then_some(())?;
+        let cost = counted_bytes(1, needs.bytes);
+        let mut plan = Plan::default();
+        for (target, Needs { bytes, payload_bytes, returns, .. }) in targets {
+            let load = Load { bytes, payload_bytes, returns, ..Load::default() };
+            let verdict = Some(target.verdict(catalog, load)).filter(|verdict| *verdict != Verdict::Wait)?;
+            let owner = catalog.destinations.get(target.key).account;
+            let has_share = budget.as_mut().is_none_or(|budget| {
+                budget.admits_move(catalog, account, target.key, cost)
+                    && (plan.delivered.is_empty() || budget.claim_with_reserve(catalog, owner, cost))
+            });
+            plan.delivered.push((has_share.then_some(target.key)?, (load, verdict)));
+        }
+        Some(plan)
     }
 }

@@ -34,6 +34,7 @@ pub(super) fn work_of(sweep: &Sweep) -> Work {
         Sweep::Retries { .. } => Work::RetryPolicy,
         Sweep::RetryNow { .. } => Work::RetryNow,
         Sweep::DeletedLetters { .. } => Work::DeletedLetters,
+        Sweep::DeletedParkedLetters => Work::DeletedParkedLetters,
         Sweep::DeletedKeys { .. } | Sweep::DeletedResults { .. } | Sweep::EndedFilters => Work::Cleanup,
     }
 }
@@ -42,6 +43,7 @@ impl Logs<'_> {
     /// Replaces the cluster's quotas.
     pub(crate) fn set_quotas(&mut self, new: Quotas, emit: EffectSink<'_>) -> io::Result<()> {
         let old = std::mem::replace(&mut self.catalog.quotas, new);
+        self.catalog.waiting_letters.wake_all();
         if new.producer_idle_ms < old.producer_idle_ms {
             self.catalog.producers.idle_from = self.catalog.time;
         }
@@ -121,6 +123,7 @@ impl Logs<'_> {
             (Sweep::DeletedResults { rows }, _) => self.sweep_deleted_results(log, rows)?,
             (Sweep::EndedFilters, _) => self.sweep_ended_filters(log),
             (Sweep::DeletedLetters { numbers }, _) => self.sweep_deleted_letters(log, numbers)?,
+            (Sweep::DeletedParkedLetters, _) => self.sweep_deleted_parked(log)?,
             (_, None) => None,
             (Sweep::RetryNow { offsets }, Some(key)) => self.sweep_retry_now(key, offsets, emit)?,
             (Sweep::InboxSize, Some(key)) => (!self.shrink_inbox(key, emit)?).then_some(Sweep::InboxSize),
@@ -132,8 +135,8 @@ impl Logs<'_> {
         };
         if let Some(rest) = rest {
             let position = match &rest {
-                // These have reported the inbox at which they stopped.
-                Sweep::Quotas { .. } | Sweep::InboxSize => None,
+                // These have reported where they stopped.
+                Sweep::Quotas { .. } | Sweep::InboxSize | Sweep::DeletedParkedLetters => None,
                 Sweep::RetentionTime { from } | Sweep::Retries { from } => Some((0, *from, 0)),
                 Sweep::DeletedLetters { numbers } => Some((0, numbers.start, 0)),
                 Sweep::RetryNow { offsets } => Some((0, offsets.start, offsets.end)),
@@ -268,8 +271,29 @@ impl Logs<'_> {
     pub(crate) fn finish_letters(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
         self.route_letters(key, 0, emit)?;
         let queue = self.catalog.destinations.get(key);
+        let log = queue.log_id();
         let Some(numbers) = queue.declared().map(|declared| declared.letters()) else { return Ok(()) };
-        self.sweep(queue.log_id(), Sweep::DeletedLetters { numbers }, emit)
+        self.sweep(log, Sweep::DeletedLetters { numbers }, emit)
+    }
+
+    /// Discards the dead letters that a queue has parked, once it is deleted.
+    pub(crate) fn discard_parked(&mut self, log: LogId, emit: EffectSink<'_>) -> io::Result<()> {
+        self.sweep(log, Sweep::DeletedParkedLetters, emit)
+    }
+
+    fn sweep_deleted_parked(&mut self, log: LogId) -> io::Result<Option<Sweep>> {
+        while let Some((row @ [_, target, number], _)) =
+            self.index.jobs.parked.first([log.0, 0, 0], [log.0, u64::MAX, u64::MAX])?
+        {
+            if !self.take_sweep_budget() {
+                self.report_stop(Work::DeletedParkedLetters, log.0, (target.into(), number, 0));
+                return Ok(Some(Sweep::DeletedParkedLetters));
+            }
+            if let Some(parked) = self.index.jobs.parked.remove(row)? {
+                self.index.release(parked.letter.span, None)?;
+            }
+        }
+        Ok(None)
     }
 
     fn sweep_deleted_letters(&mut self, log: LogId, numbers: Range<u64>) -> io::Result<Option<Sweep>> {

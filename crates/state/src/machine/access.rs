@@ -1,6 +1,8 @@
 //! Logins, permissions and namespaces.
 
 use restante_proto::security::access::{NamespaceInfo, NamespaceQuotas, TokenKind};
+use restante_proto::security::auth::KeyFingerprint;
+use restante_proto::security::auth::LOGIN_TOKEN_DESCRIPTION;
 use restante_proto::security::auth::{Actor, AuthFailure, Login, TokenHash, TokenId};
 use restante_proto::security::permission::Grants;
 use restante_proto::{ErrorCode, Name, NamespaceId, ProducerId, Timestamp};
@@ -130,6 +132,31 @@ impl StateMachine {
         expires_at: Timestamp,
     ) -> Result<Login, AuthFailure> {
         self.catalog.access.login_with_certificate(common_name, issued_at, expires_at)
+    }
+
+    /// The login of a client that a listener admits without credentials, as the user with this login name.
+    ///
+    /// # Errors
+    /// [`AuthFailure::Misplaced`] if there is no such user.
+    pub fn login_anonymously(&self, login_name: &str) -> Result<Login, AuthFailure> {
+        self.catalog.access.login_anonymously(login_name)
+    }
+
+    /// The tokens that `restante login` has made for `user`.
+    pub fn login_tokens(&self, namespace: NamespaceId, user: &Name) -> Vec<TokenId> {
+        let is_login = |kind: &TokenKind| matches!(kind, TokenKind::Api { user: of, description } if of == user && description == LOGIN_TOKEN_DESCRIPTION);
+        let tokens = self.catalog.access.tokens.iter();
+        tokens.filter(|(_, token)| token.namespace == namespace && is_login(&token.kind)).map(|(id, _)| *id).collect()
+    }
+
+    /// The removed server that has used `key` for its peer connections, unless a member has used it too.
+    pub fn removed_server_with_key(&self, key: KeyFingerprint) -> Option<&Name> {
+        self.catalog.servers.removed_with_key(key)
+    }
+
+    /// The key that the member `server` has declared last.
+    pub fn server_key(&self, server: &str) -> Option<KeyFingerprint> {
+        self.catalog.servers.names.get(server)?.keys.last().copied()
     }
 
     /// Checks that a login is valid at the instant `now`.

@@ -22,6 +22,7 @@ use restante_proto::{
 
 use super::state::StateMachine;
 use crate::apply::send::is_resend;
+use crate::catalog::router::{self, Routed};
 use crate::catalog::servers::ServerEntry;
 use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
@@ -609,10 +610,11 @@ impl StateMachine {
                 // The gate cannot continue later, so it estimates the topics that are beyond one budget.
                 Address::Topic(_) if budget.is_spent() => most,
                 Address::Topic(topic) => {
-                    let audience = self.catalog.audience(namespace, Some(topic), Principal::default(), false);
-                    budget.spend(audience.lookups as u64);
-                    most = audience.subscribers.len().max(most);
-                    audience.subscribers.len().max(1)
+                    let routed = Routed { namespace, sender: Principal::default(), head: &[], is_at_most_once: false };
+                    let found = router::for_topic(&mut self.catalog, Some(topic), routed);
+                    budget.spend(found.units.max(found.lookups as u64));
+                    most = found.targets.len().max(most);
+                    found.targets.len().max(1)
                 }
                 _ => 1,
             };

@@ -239,6 +239,7 @@ impl StateMachine {
             self.catalog.quotas = quotas;
             self.catalog.feature_level = feature_level;
             self.catalog.servers.max_voters = max_voters;
+            self.catalog.initialize_default_namespace();
         }
     }
 

@@ -95,7 +95,7 @@ impl Reader<'_> {
                 let permissions = namespace.role(name).ok_or_else(|| not_found(AccessKind::Role, name))?;
                 AccessAnswer::Role(role_info((name, permissions)))
             }
-            AccessQuery::Tokens { .. } => return Err(needs_steps().into()),
+            AccessQuery::Tokens { .. } | AccessQuery::Objects { .. } => return Err(needs_steps().into()),
             AccessQuery::Namespaces { after, limit } => {
                 let ids = self
                     .catalog

@@ -13,6 +13,7 @@ use restante_proto::queue::{QueueSettings, RetryPolicy, default_dead_letter_queu
 use restante_proto::request::query::{
     Answer, ConsumerInfo, CursorInfo, InboxInfo, MessageState, Page, Query, QueueInfo, Stats, TopicDetails, TopicLog,
 };
+use restante_proto::security::ownership::SharedObject;
 use restante_proto::security::permission::Grants;
 use restante_proto::wire::client::ClientInfo;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, Time};
@@ -20,6 +21,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::pages::{MessagePage, Reader, capped, needs_steps, page_of};
 use super::views::PendingRun;
+use crate::catalog::Catalog;
 use crate::catalog::destination::Destination;
 use crate::catalog::messaging::cursors::Cursor;
 use crate::catalog::queuing::queues::not_a_queue;
@@ -95,7 +97,7 @@ impl Reader<'_> {
                 let found = self.catalog.schedules.find(namespace, name);
                 let found = found.filter(|(_, stored)| stored.is_visible(caller, grants));
                 let (_, stored) = found.ok_or_else(|| ErrorCode::NoSuchSchedule { name: name.clone() })?;
-                Answer::Schedule(Box::new(schedule_info(stored, stored.may_change(caller, grants))))
+                Answer::Schedule(Box::new(schedule_info(self.catalog, stored, stored.may_change(caller, grants))))
             }
             Query::Consumers { queue, after, limit } => {
                 let queue = self.catalog.destinations.get(self.catalog.queue_key(namespace, queue)?).log_id();
@@ -401,11 +403,12 @@ pub(super) fn missed(topic: &Destination, position: u64) -> u64 {
 }
 
 /// Describes a schedule, without the next occurrences, which only the broker can compute.
-pub(super) fn schedule_info(stored: &StoredSchedule, with_content: bool) -> ScheduleInfo {
+pub(super) fn schedule_info(catalog: &Catalog, stored: &StoredSchedule, with_content: bool) -> ScheduleInfo {
     let mut schedule = stored.schedule.clone();
     if !with_content {
         schedule.headers = Default::default();
         schedule.payload = Default::default();
     }
-    ScheduleInfo { name: stored.name.clone(), schedule, status: stored.status.clone(), next: Vec::new() }
+    let owners = catalog.owners_of(stored.namespace, &SharedObject::Schedule(stored.name.clone()));
+    ScheduleInfo { name: stored.name.clone(), schedule, status: stored.status.clone(), next: Vec::new(), owners }
 }

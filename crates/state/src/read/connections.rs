@@ -1,11 +1,11 @@
 //! Describes connections, and queues as their clients see them.
 
-use restante_proto::NamespaceId;
 use restante_proto::request::query::Page;
 use restante_proto::routing::{ConnectionId, ConnectionInfo, DeclaredQueueInfo};
+use restante_proto::security::ownership::SharedObject;
 use restante_proto::security::permission::{Action, Grants, Kind, Permission};
 
-use super::pages::{Reader, capped};
+use super::pages::{Reader, capped, is_visible};
 use super::scan::{PartialPage, Scan};
 use crate::entry::actor::Principal;
 
@@ -39,10 +39,19 @@ pub(super) fn list(grants: &Grants, after: Option<ConnectionId>, limit: u32) -> 
     })
 }
 
+/// Maximum number of the targets of waiting dead letters that the description of a queue names.
+const LISTED_TARGETS_MAX: usize = 16;
+
 impl Reader<'_> {
-    pub(super) fn declared_queue_info(&self, namespace: NamespaceId, name: &str) -> Option<DeclaredQueueInfo> {
+    pub(super) fn declared_queue_info(&self, grants: &Grants, name: &str) -> Option<DeclaredQueueInfo> {
+        let namespace = grants.namespace();
         let key = self.catalog.usable_queue(namespace, name)?;
         let queue = self.catalog.destinations.get(key);
+        let lanes = queue.declared().into_iter().flat_map(|it| &it.parked).take(LISTED_TARGETS_MAX);
+        let waiting_for = lanes.filter_map(|(log, lane)| {
+            let target = self.catalog.destinations.get(self.catalog.owner_of(*log)?);
+            is_visible(grants, target).then(|| (target.name.clone(), lane.letters))
+        });
         Some(DeclaredQueueInfo {
             declaration: queue.declared().map(|it| it.declaration.clone()),
             overrides: queue.declared().map(|it| it.overrides.clone()).unwrap_or_default(),
@@ -50,7 +59,9 @@ impl Reader<'_> {
             is_expiring: queue.declared().is_some_and(|it| it.check_at.is_some()),
             messages: queue.ready(),
             consumers: self.catalog.subscribed_to(key).count() as u32,
-            waiting_dead_letters: queue.declared().map_or(0, |it| it.waiting_dead_letters),
+            waiting_dead_letters: queue.declared().map_or(0, |it| it.held_letters()),
+            route_owners: self.catalog.owners_of(namespace, &SharedObject::DeadLetterExchange(queue.name.clone())),
+            waiting_for: waiting_for.collect(),
         })
     }
 }

@@ -14,7 +14,7 @@ use super::answers::{capped_names, schedule_info};
 use super::pages::{MessagePage, capped, is_visible};
 use super::scan::{PartialPage, Scan, ScanStep, ScanStop};
 use super::views::PendingRun;
-use super::{access, jobs, overview, routing, search, sessions, subscriptions, usage};
+use super::{access, jobs, overview, ownership, routing, search, sessions, subscriptions, usage};
 use crate::catalog::destination::{Destination, Role};
 use crate::catalog::queuing::schedules::StoredSchedule;
 use crate::entry::actor::Principal;
@@ -30,6 +30,15 @@ const SKIPPED_PER_PAGE_MAX: usize = 4096;
 impl<'a> Scan<'a, (Answer, Vec<PendingRun>)> {
     /// Answers a query as [`crate::StateMachine::answer`] describes. The number of steps has no effect on where a page ends.
     pub fn query(grants: &'a Grants, query: &'a Query, now: Time, max_bytes: usize) -> Self {
+        let mut scan = Self::unchecked(grants, query, now, max_bytes);
+        let Some(queue) = queue_read_by(query) else { return scan };
+        Scan::new(move |reader, step| {
+            reader.catalog.check_exclusive_user(grants.actor(), queue)?;
+            scan.advance(reader, step)
+        })
+    }
+
+    fn unchecked(grants: &'a Grants, query: &'a Query, now: Time, max_bytes: usize) -> Self {
         let answer = match query {
             Query::Queues { after, limit } => queues(grants, after, *limit, now).map(Answer::Queues),
             Query::Topics { after, limit } => topics(grants, after, *limit).map(Answer::Topics),
@@ -53,6 +62,9 @@ impl<'a> Scan<'a, (Answer, Vec<PendingRun>)> {
             }
             Query::Routing(query) => routing::answer(grants, query, max_bytes).map(Box::new).map(Answer::Routing),
             Query::Usage(query) => usage::answer(grants, query).map(Answer::Usage),
+            Query::Access(AccessQuery::Objects { user, after, limit }) => {
+                ownership::list(grants, user.as_ref(), after, *limit).map(AccessAnswer::Objects).map(Answer::Access)
+            }
             Query::Access(AccessQuery::Tokens { user, after, limit }) => {
                 access::tokens(grants, user.as_ref(), after, *limit).map(AccessAnswer::Tokens).map(Answer::Access)
             }
@@ -69,6 +81,17 @@ impl<'a> Scan<'a, (Answer, Vec<PendingRun>)> {
             }
         };
         answer.map(|answer| (answer, Vec::new()))
+    }
+}
+
+/// The queue whose messages a query shows.
+fn queue_read_by(query: &Query) -> Option<&Name> {
+    match query {
+        Query::Peek { queue, .. } | Query::Job { queue, .. } => Some(queue),
+        Query::Scheduled { to: Some(Address::Queue(queue)), .. } => Some(queue),
+        Query::Jobs(search) => Some(&search.queue),
+        Query::JobDetails(job) | Query::Dependencies { job, .. } => Some(&job.queue),
+        _ => None,
     }
 }
 
@@ -133,7 +156,7 @@ fn schedules<'a>(grants: &'a Grants, after: &Option<Name>, limit: u32) -> Scan<'
         let schedules = reader.catalog.schedules.after(grants.namespace(), after.as_ref());
         page.fill(step, schedules.map(|it| (it.name.clone(), it)), |stored, step| {
             step.spend(stored.schedule.headers.len() as u64);
-            Ok(shows_schedule(grants, caller, stored, step).then(|| schedule_info(stored, false)))
+            Ok(shows_schedule(grants, caller, stored, step).then(|| schedule_info(reader.catalog, stored, false)))
         })
     })
 }

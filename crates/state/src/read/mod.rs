@@ -8,6 +8,7 @@ mod jobs;
 mod listings;
 pub(crate) mod overdue;
 pub(crate) mod overview;
+mod ownership;
 mod pages;
 mod routing;
 pub(crate) mod scan;

@@ -75,6 +75,8 @@ pub struct Summary<'a> {
     pub dead_letter_percent: u64,
     /// Number of a declared queue's dead letters that are yet to be routed.
     pub waiting_dead_letters: u64,
+    /// How many of those wait for a full queue.
+    pub parked_dead_letters: u64,
     /// What a queue's results count against its limit, in bytes.
     pub result_bytes: u64,
     /// Number of a queue's jobs that wait for other jobs.
@@ -186,6 +188,7 @@ impl<'a> Scan<'a, ()> {
                             declined_by_all: 0,
                             dead_letter_percent: 0,
                             waiting_dead_letters: 0,
+                            parked_dead_letters: 0,
                             result_bytes: 0,
                             waiting: 0,
                             tasks: 0,
@@ -292,7 +295,8 @@ impl Reader<'_> {
             declined: destination.queue().map_or(0, |queue| queue.declined_count()),
             declined_by_all: self.catalog.declined_by_all(destination).map(|lane| lane.ready).sum(),
             dead_letter_percent: self.catalog.dead_letter_percent(destination),
-            waiting_dead_letters: destination.declared().map_or(0, |it| it.waiting_dead_letters),
+            waiting_dead_letters: destination.declared().map_or(0, |it| it.held_letters()),
+            parked_dead_letters: destination.declared().map_or(0, |it| it.held_letters() - it.waiting_dead_letters),
             result_bytes: destination.queue().map_or(0, |queue| queue.results.bytes),
             waiting: destination.queue().map_or(0, |queue| queue.jobs.waiting),
             tasks: destination.queue().map_or(0, |queue| queue.jobs.tasks),

@@ -7,6 +7,7 @@ use restante_proto::limits::{self, QUERY_RESULTS_MAX};
 use restante_proto::messaging::topic::excess_bytes;
 use restante_proto::queue::History;
 use restante_proto::request::query::Page;
+use restante_proto::routing::is_reply_queue;
 use restante_proto::security::permission::{Action, Grants, Kind};
 use restante_proto::wire::client::{Delivery, DeliveryRun};
 use restante_proto::{ConsumerId, ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, Sequence, Tag};
@@ -34,6 +35,8 @@ pub(super) fn needs_steps() -> ErrorCode {
 pub(crate) fn is_visible(grants: &Grants, destination: &Destination) -> bool {
     let kind = match destination.role {
         Role::Client => Kind::Client,
+        // Whoever knows the name of a reply queue can send to it.
+        Role::Queue if is_reply_queue(&destination.name) => return false,
         Role::Queue => Kind::Queue,
         Role::Topic => Kind::Topic,
         Role::ReplyInbox | Role::Anonymous => return false,
@@ -126,6 +129,8 @@ impl<'a> Reader<'a> {
         };
         let Some(key) = self.catalog.owner_of(consumer.queue) else { return Ok(Vec::new()) };
         let queue = self.catalog.destinations.get(key);
+        let default_task =
+            queue.queue().and_then(|it| it.settings.default_task.as_ref()).filter(|_| consumer.bound.is_none());
         let mut page = MessagePage::answer(max_messages, max_bytes);
         for (tags, lease) in
             consumer.leases_in(from.0.min(u64::MAX - 1)..u64::MAX).filter(|(_, lease)| !lease.is_cancelled)
@@ -135,6 +140,7 @@ impl<'a> Reader<'a> {
             let is_whole = self.add_range(&mut page, queue, offsets.start, offsets.end - 1)?;
             for run in &mut page.runs[before..] {
                 run.tag = Tag(run.deliveries.first.offset.0.wrapping_sub(lease.shift));
+                run.default_task = default_task.cloned();
             }
             if !is_whole {
                 break;
@@ -265,6 +271,7 @@ impl<'a> Reader<'a> {
             content,
             wants_receipt: run.wants_receipt() && found.span.copy == CopyKind::Sent,
             tag: Tag(0),
+            default_task: None,
             visible_since: run.visible_since(),
             expires_at: run.expiry_of(found.span).map(|deadline| deadline.to_elapsed(self.catalog.stamp())),
         });
@@ -304,6 +311,7 @@ impl<'a> Reader<'a> {
             content: Content::Memory(inline.shared_content()),
             wants_receipt: false,
             tag: Tag(0),
+            default_task: None,
             visible_since: timestamp,
             expires_at: expires_at.map(|deadline| deadline.to_elapsed(self.catalog.stamp())),
         });

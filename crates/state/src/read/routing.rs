@@ -2,6 +2,7 @@
 
 use restante_proto::request::query::Page;
 use restante_proto::routing::{Binding, BindingInfo, BindingTarget, ExchangeInfo, RoutingAnswer, RoutingQuery};
+use restante_proto::security::ownership::SharedObject;
 use restante_proto::security::permission::{Action, Grants, Kind};
 use restante_proto::{Name, NamespaceId};
 
@@ -9,6 +10,7 @@ use super::connections;
 use super::pages::{Reader, capped};
 use super::scan::{PartialPage, Scan};
 use crate::catalog::amqp::exchanges::{BindingList, binding_bytes, built_in_index};
+use crate::catalog::router::permissions::is_binding_suspended;
 use crate::entry::actor::Principal;
 use crate::entry::work::WorkBudget;
 
@@ -22,7 +24,7 @@ pub(super) fn answer<'a>(grants: &'a Grants, query: &'a RoutingQuery, max_bytes:
             let caller = Principal::of(grants.actor());
             let own = catalog.exchanges.copies(namespace, binding).find(|(_, it)| it.owner == caller);
             RoutingAnswer::IsBound(
-                own.is_some_and(|(_, it)| !catalog.exchanges.is_orphan(it) && !catalog.is_binding_suspended(it)),
+                own.is_some_and(|(_, it)| !catalog.exchanges.is_orphan(it) && !is_binding_suspended(catalog, it)),
             )
         }),
         RoutingQuery::Exchanges { after, limit } => {
@@ -33,7 +35,7 @@ pub(super) fn answer<'a>(grants: &'a Grants, query: &'a RoutingQuery, max_bytes:
                 .map(|page| RoutingAnswer::Bindings(page.items, page.more))
         }
         RoutingQuery::Queue(name) => {
-            lookup(move |reader| RoutingAnswer::Queue(reader.declared_queue_info(namespace, name)))
+            lookup(move |reader| RoutingAnswer::Queue(reader.declared_queue_info(grants, name)))
         }
         RoutingQuery::Connections { after, limit } => {
             connections::list(grants, *after, *limit).map(|page| RoutingAnswer::Connections(page.items, page.more))
@@ -98,11 +100,13 @@ fn bindings<'a>(
                 bytes += size;
                 let active = exchanges.copies(namespace, binding).map(|(_, it)| it).find(|it| {
                     step.spend(WorkBudget::ROW + reader.owner_units(it.owner, to));
-                    !catalog.is_binding_suspended(it)
+                    !is_binding_suspended(catalog, it)
                 });
                 let owner = reader.owner_name(active.unwrap_or(stored).owner);
                 let is_suspended = active.is_none();
-                item = Some(BindingInfo { binding: binding.clone(), owner, is_suspended });
+                let owners = catalog.owners_of(namespace, &SharedObject::Binding(binding.clone()));
+                step.spend(owners.len() as u64 * WorkBudget::ROW);
+                item = Some(BindingInfo { binding: binding.clone(), owner, is_suspended, owners });
             }
             if let Some(full) = page.pass(binding.clone(), item) {
                 return Ok(full);

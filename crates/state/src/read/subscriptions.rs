@@ -94,12 +94,14 @@ struct Candidates<'a> {
 }
 
 impl Candidates<'_> {
-    fn add(&mut self, subscriber: &Destination, (name, is_filter): (&str, bool), subscribed: Subscribed) {
+    fn add(&mut self, subscriber: &Destination, (name, is_filter): (&str, bool), subscribed: &Subscribed) {
         if self.after.is_none_or(|(id, filter)| (subscriber.id, name) > (*id, filter.as_str()))
             && let Ok(name) = Name::filter(name)
         {
-            self.first
-                .insert((subscriber.id, name, is_filter), (subscriber.log_id(), subscriber.address(), subscribed));
+            self.first.insert(
+                (subscriber.id, name, is_filter),
+                (subscriber.log_id(), subscriber.address(), subscribed.clone()),
+            );
             if self.first.len() > self.count {
                 self.first.pop_last();
             }
@@ -123,7 +125,7 @@ impl Candidates<'_> {
             config.topics.iter().filter_map(|(id, it)| Some(((&*reader.catalog.topics.get(*id)?.name, false), it)));
         for (name, subscribed) in topics.chain(filters.map(|(filter, it)| ((&**filter, true), it))) {
             step.spend(4);
-            self.add(subscriber, name, *subscribed);
+            self.add(subscriber, name, subscribed);
         }
         Ok(())
     }
@@ -171,7 +173,7 @@ pub(super) fn list<'a>(
                         if !has_ended && step.shows(grants, destinations.get(*key)) {
                             step.spend(WorkBudget::ROW);
                             let name = (filter.unwrap_or(topic), filter.is_some());
-                            candidates.add(destinations.get(*key), name, *subscribed);
+                            candidates.add(destinations.get(*key), name, subscribed);
                         }
                         from = Bound::Excluded(*id);
                     }
@@ -189,7 +191,8 @@ pub(super) fn list<'a>(
                 subscriber_id: *id,
                 filter: filter.clone(),
                 when_full: subscribed.when_full,
-                suspended: subscriber.is_some_and(|it| reader.is_suspended(*subscribed, it, filter, step)),
+                suspended: subscriber.is_some_and(|it| reader.is_suspended(subscribed, it, filter, step)),
+                owners: catalog.subscription_owners(namespace, address, filter),
             }))
         })
     })
@@ -199,7 +202,7 @@ impl Reader<'_> {
     /// Whether a subscription is suspended. For a shared group, that may depend on each member.
     pub(super) fn is_suspended(
         &self,
-        subscribed: Subscribed,
+        subscribed: &Subscribed,
         subscriber: &Destination,
         filter: &str,
         step: &mut ScanStep,
@@ -207,7 +210,7 @@ impl Reader<'_> {
         let members = self.catalog.sessions.owners_in_group(subscriber.namespace, &subscriber.name);
         let mut members = members.into_iter().flatten();
         let first = members.next().map_or(subscribed.by, |(owner, _)| owner);
-        step.spend(self.owner_units(first, filter) * (1 + members.count() as u64));
+        step.spend(self.owner_units(first, filter) * (1 + members.count() + 2 * subscribed.co_owners().len()) as u64);
         self.catalog.is_suspended(subscribed, subscriber, filter)
     }
 }

@@ -14,6 +14,7 @@ use super::pages::Reader;
 use super::scan::{PartialPage, Scan, ScanStep, ScanStop};
 use crate::catalog::accounting::accounts::{Account, Amount, Totals};
 use crate::catalog::accounting::charges::split_subscription_key;
+use crate::catalog::router::permissions;
 use crate::entry::actor::Principal;
 use crate::entry::work::WorkBudget;
 use crate::index::log::LogId;
@@ -161,7 +162,7 @@ impl Reader<'_> {
                 if let Some(it) = catalog.exchanges.binding(Id(split_subscription_key(key).0.0)) =>
             {
                 let name = it.binding.target.name().clone();
-                let is_suspended = catalog.is_binding_suspended(it);
+                let is_suspended = permissions::is_binding_suspended(catalog, it);
                 step.spend(self.owner_units(it.owner, &name));
                 return Some(StoredObject { key: key.clone(), name, detail, bytes, is_suspended });
             }
@@ -178,12 +179,12 @@ impl Reader<'_> {
                     true => config.topics.get(&catalog.topics.id_of(of.namespace, filter)?),
                     false => config.filters.get(filter),
                 };
-                object.is_suspended = self.is_suspended(*subscribed?, of, filter, step);
+                object.is_suspended = self.is_suspended(subscribed?, of, filter, step);
             }
             Resource::DeadLetterRoutes => {
                 step.spend(self.description_units(of));
                 object.detail = of.retry_policy().dead_letter_queue.clone();
-                object.is_suspended = catalog.is_route_suspended(of);
+                object.is_suspended = permissions::is_dead_letter_queue_suspended(catalog, of);
             }
             Resource::IdempotencyKeys => object.bytes = of.accounted.keys.saturating_mul(IDEMPOTENCY_KEY_COST_BYTES),
             Resource::ReplyInboxes | Resource::Clients | Resource::Queues | Resource::RetainedTopics => {

@@ -140,6 +140,8 @@ pub struct PendingRun {
     pub expires_at: Option<Time>,
     /// The tag of the first message in a result of [`crate::StateMachine::leased`], and otherwise 0.
     pub tag: Tag,
+    /// In such a result, the task that the consumer is to run for the messages that name none.
+    pub default_task: Option<Name>,
 }
 
 /// The location of message contents.

@@ -231,7 +231,7 @@ fn relevant(effect: Effect) -> Option<Effect> {
         | Effect::Presence(..)
         | Effect::AccessChanged
         | Effect::JobsEnded(_)
-        | Effect::OfflineSkipped { .. } => None,
+        | Effect::TargetSkipped { .. } => None,
         effect => Some(effect),
     }
 }

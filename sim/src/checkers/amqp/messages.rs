@@ -1,5 +1,6 @@
 //! How a published message must look in the log, and when it is delivered.
 
+use restante_proto::routing::TOPIC_EXCHANGE;
 use std::collections::BTreeMap;
 
 use amq_protocol::protocol::BasicProperties;
@@ -82,6 +83,7 @@ pub(super) fn shows(seen: &Message, queue: &str, stored: &Stored, published: Opt
     let envelope = Envelope::of(content);
     let route = match rerouted {
         Some(it) => (it.exchange.as_str(), it.routing_key.as_str()),
+        None if let Some(topic) = &stored.message.topic => (TOPIC_EXCHANGE, &topic[..topic.floor_char_boundary(255)]),
         None => (envelope.exchange.unwrap_or_default(), envelope.routing_key.unwrap_or(queue)),
     };
     let deaths = rerouted.map_or(&[][..], |it| &it.deaths);

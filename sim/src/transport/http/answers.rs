@@ -21,7 +21,7 @@ pub(super) fn answer(query: &Query, json: &Value) -> Decoded<Known<Answer>> {
     }
     // The response lacks these fields, for which `translate` has filled in placeholders.
     let hidden: &[&str] = match query {
-        Query::Subscriptions { of: Address::Inbox(_), .. } => &["subscriber_id", "suspended"],
+        Query::Subscriptions { of: Address::Inbox(_), .. } => &["subscriber_id", "suspended", "owners"],
         Query::Overview(overview) if overview.listing == Listing::Topics => &["id"],
         _ => &["subscriber_id", "last_seen"],
     };
@@ -166,6 +166,7 @@ fn access(query: &AccessQuery, json: &Value) -> Decoded<Value> {
         AccessQuery::Namespace(_) => json!({ "Namespace": json }),
         AccessQuery::Identity => json!({ "Identity": json }),
         AccessQuery::Check { .. } | AccessQuery::HasPasswordHash { .. } => json!({ "Check": json["allowed"] }),
+        AccessQuery::Objects { .. } => unreachable!("HTTP describes objects only in words, so it is not asked"),
     })
 }
 

@@ -81,6 +81,7 @@ pub(super) fn schedule(json: &Value) -> Decoded<Value> {
         "schedule": merge(message, pick(json, "priority ttl_ms missed missed_after_ms overlap")),
         "status": merge(progress, pick(status, "paused sent missed overlapped")),
         "next": each(&json["next"], instant)?,
+        "owners": json["owners"],
     }))
 }
 

@@ -274,6 +274,11 @@ fn access_request(change: &AccessChange, is_terse: bool) -> Option<Request> {
         }
         DeleteNamespace { namespace, with_contents } => route!("DELETE /v1/namespaces/{namespace}", namespace)
             .query(json!({ "with_contents": (*with_contents || !is_terse).then_some(with_contents) })),
+        SetTopicCrossing { namespace, enabled } => {
+            route!("PATCH /v1/namespaces/{namespace}", namespace).body(json!({ "crosses_topics": enabled }))
+        }
+        // The route hands over all objects of a user, in several operations.
+        HandOver { .. } => return None,
         SetPasswordHash { .. } | AddToken { .. } | InstallAdminToken { .. } => return None,
     })
 }

@@ -156,7 +156,7 @@ pub(super) fn request(query: &Query, is_terse: bool) -> Option<Request> {
                 .query(page(json!(after.as_ref().map(|(user, id)| format!("{id}:{user}"))), limit)),
             AccessQuery::Namespaces { after, limit } => route!("GET /v1/namespaces").query(page(json!(after), limit)),
             AccessQuery::Namespace(namespace) => route!("GET /v1/namespaces/{namespace}", namespace),
-            AccessQuery::HasPasswordHash { .. } => return None,
+            AccessQuery::HasPasswordHash { .. } | AccessQuery::Objects { .. } => return None,
             AccessQuery::Identity => route!("GET /v1/auth/identity"),
             AccessQuery::Check { user, permission } => {
                 route!("GET /v1/auth/check").query(json!({ "user": user, "permission": permission }))

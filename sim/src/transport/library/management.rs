@@ -148,6 +148,7 @@ async fn change_access(client: &Client, change: AccessChange) -> Result<(), Erro
         RevokeToken { token } => access.revoke_token(token).await,
         CreateNamespace { namespace, quotas } => access.create_namespace(&namespace, &quotas).await,
         UpdateNamespace { namespace, quotas } => access.set_quotas(&namespace, &quotas).await,
+        SetTopicCrossing { namespace, enabled } => access.set_topic_crossing(&namespace, enabled).await,
         DeleteNamespace { namespace, with_contents: false } => access.delete_namespace(&namespace).await,
         DeleteNamespace { namespace, with_contents: true } => access.delete_namespace_with_contents(&namespace).await,
         other => client.operate(Operation::Access(other)).await.map(drop),

@@ -5,6 +5,7 @@ use restante_model::Namespace;
 use restante_proto::request::samples::PASSWORD_HASHES;
 use restante_proto::security::access::{ADMIN, APP, AccessChange, ListChange, MONITOR, NamespaceQuota, TokenKind};
 use restante_proto::security::auth::{Credentials, DEFAULT_NAMESPACE, Secret, TokenHash, TokenId};
+use restante_proto::security::ownership::SharedObject;
 use restante_proto::security::permission::{self, Kind, Permission};
 use restante_proto::{FeatureLevel, Name};
 
@@ -87,6 +88,8 @@ impl<'a> Draw<'a> {
             3 * namespaces => CreateNamespace { quotas: self.namespace_quotas(&namespace), namespace },
             5 * self.on(Quotas) => UpdateNamespace { quotas: self.namespace_quotas(&namespace), namespace },
             3 * namespaces * self.on(Deletion) => DeleteNamespace { namespace, with_contents: self.chance(0.3) },
+            4 * self.on_routing() => SetTopicCrossing { namespace, enabled: self.chance(0.6) },
+            6 * changes => HandOver { objects: self.several(0..=3, Self::shared_object).into_iter().flatten().collect(), from: user, to: self.user() },
             forgeries => SetPasswordHash { user, hash: None },
             forgeries => AddToken {
                 hash: TokenHash([1; 32]),
@@ -95,6 +98,11 @@ impl<'a> Draw<'a> {
             },
             forgeries => InstallAdminToken { hash: TokenHash([2; 32]) },
         })
+    }
+
+    pub(super) fn shared_object(&mut self) -> Option<SharedObject> {
+        let all = self.tenant().map(|_| self.model.shared_objects(self.namespace));
+        self.any(all.unwrap_or_default())
     }
 
     /// A change to a list that has the item `held`. `one` draws an item, and `all` a whole list.

@@ -98,6 +98,7 @@ impl Draw<'_> {
             1 => ReassignClients { from: &server, to: vec!["nowhere"], until: Time(u64::MAX) },
             1 => DeclareFeatureLevel { supported: FeatureLevel::INITIAL },
             1 => DeclareZone { zone: None },
+            1 => DeclareKey([0; 32]),
             1 => RaiseFeatureLevel { level: FeatureLevel::INITIAL },
             1 => ActAs(Actor::default()),
             // The count tells it from the command with which a server denies a forged send.

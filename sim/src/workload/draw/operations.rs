@@ -230,6 +230,7 @@ impl Draw<'_> {
             3 * u32::from(self.plan.mix.deploys > 0) => DeclineTimeoutMs(self.maybe(0.8, Self::millis)),
             4 * self.on(Tasks) => GroupConcurrencyLimit(self.maybe(0.7, Self::group_limit)),
             2 * self.on(Tasks) => PrivateJobs(self.chance(0.4)),
+            2 * self.on(Tasks) => DefaultTask(self.maybe(0.7, |_| Name::new("readings.store").expect("a name"))),
         })
     }
 

@@ -243,6 +243,7 @@ impl Draw<'_> {
             1 => Namespaces { after: self.after(Self::namespace_name), limit },
             1 => Namespace(self.namespace_name()),
             1 => Identity,
+            2 => Objects { user: self.maybe(0.6, Self::user), after: self.maybe(0.3, Self::shared_object).flatten(), limit },
             1 => HasPasswordHash { user: self.user(), hash: self.password_hash() },
             2 => Check { user: self.maybe(0.5, Self::user), permission: self.permission() },
         })

@@ -10,6 +10,7 @@ use restante_proto::routing::{
     Arguments, Binding, BindingTarget, ConnectionId, ExchangeDeclaration, ExchangeKind, GENERATED_QUEUE_PREFIX,
     QueueDeclaration, REPLY_QUEUE_PREFIX, RoutingAnswer, RoutingChange, RoutingQuery, Value,
 };
+use restante_proto::routing::{TOPIC_EXCHANGE, WHEN_FULL};
 use restante_proto::security::auth::Actor;
 use restante_proto::{FeatureLevel, Id, Name};
 
@@ -66,7 +67,11 @@ impl Draw<'_> {
     }
 
     fn routing_key(&mut self, exchange: &str) -> String {
-        if exchange.is_empty() { self.routed_queue(None).to_string() } else { self.pick(&KEYS).to_owned() }
+        match exchange {
+            "" => self.routed_queue(None).to_string(),
+            TOPIC_EXCHANGE if self.chance(0.7) => self.pick(&self.swarm.topics).to_string(),
+            _ => self.pick(&KEYS).to_owned(),
+        }
     }
 
     /// Mostly a declared queue that `connection` may use.
@@ -116,7 +121,7 @@ impl Draw<'_> {
         if let Some(binding) = self.existing_binding().filter(|_| self.chance(existing_share)) {
             return binding;
         }
-        let source = self.exchange();
+        let source = if self.chance(0.15) { name(TOPIC_EXCHANGE) } else { self.exchange() };
         let kind = self.declaration_of(&source).map(|it| it.kind);
         let mut arguments = Vec::new();
         if kind == Some(ExchangeKind::Headers) {
@@ -124,6 +129,7 @@ impl Draw<'_> {
             arguments.extend(self.maybe(0.7, |_| ("color", text("red"))));
             arguments.extend(self.maybe(0.5, |it| ("size", it.pick(&[Value::Integer(7), Value::Void]))));
         }
+        arguments.extend(self.maybe(0.15, |it| (WHEN_FULL, text(it.usually(&["skip", "reject"], &["wait"])))));
         Binding {
             source,
             target: variant!(self, BindingTarget {

@@ -13,7 +13,8 @@ pub const SECRET: &str = "classified";
 
 /// Members of a description that change by themselves, and a producer's next sequence, which a denied send uses up.
 /// A subscription is suspended whenever a test takes `subscribe` from its maker. A poller's servers expire.
-const VOLATILE: [&str; 11] = [
+const VOLATILE: [&str; 12] = [
+    "is_active",
     "servers",
     "suspended",
     "next",

@@ -262,6 +262,8 @@ fn administration() -> Vec<Case> {
         ("PUT /v1/users/{user}/password", json!({ "password": "correct horse" }), admin()),
         ("PUT /v1/users/{user}/password-hash", json!({ "password_hash": restante_proto::request::samples::PASSWORD_HASHES[0].1 }), admin()),
         ("DELETE /v1/users/{user}/password", NONE, admin()),
+        ("GET /v1/users/{user}/objects", NONE, admin()),
+        ("POST /v1/users/{user}/hand-over", json!({ "to": "stranger" }), admin()),
         ("GET /v1/roles", NONE, admin()),
         ("POST /v1/roles", json!({ "name": "{new}" }), admin()),
         ("GET /v1/roles/{role}", NONE, admin()),
@@ -276,6 +278,7 @@ fn administration() -> Vec<Case> {
         ("GET /v1/namespaces?limit=500", NONE, needs("monitor cluster").lists("{namespace}")),
         ("POST /v1/namespaces", json!({ "name": "{new}" }), cluster_admin()),
         ("GET /v1/namespaces/{namespace}", NONE, needs("monitor cluster").lists("stored_bytes")),
+        ("PATCH /v1/namespaces/{namespace}", json!({ "crosses_topics": false }), cluster_admin()),
         ("PATCH /v1/namespaces/{namespace}/quotas", json!({ "connections": 1 }), cluster_admin()),
         ("DELETE /v1/namespaces/{namespace}", NONE, cluster_admin()),
     ]

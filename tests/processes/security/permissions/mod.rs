@@ -9,6 +9,7 @@ mod fixture;
 mod http;
 mod jobs;
 mod native;
+mod routes;
 
 use self::fixture::{Fixture, SECRET, Server};
 

@@ -89,6 +89,22 @@ async fn each_listener_has_its_own_protocols_and_logins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn listener_admits_anonymous_clients_as_its_user() {
+    let mut cluster = init(1);
+    let port = free_ports(1)[0];
+    cluster.start_all(&format!("--listener address={port},protocols=mqtt+http,plaintext=true,anonymous-user=guest"));
+    assert!(!logs_in(port, None, None).await);
+    cluster.wait_for_log("a", "create that user");
+    cluster.run("user create guest --role app").ok();
+    assert!(logs_in(port, None, None).await);
+    assert!(!logs_in(port, None, Some("a wrong password")).await);
+    let request = b"GET /v1/queues HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n";
+    assert!(exchange(&local(port), None, request).await.unwrap().starts_with("HTTP/1.1 401 "));
+    cluster.run("user disable guest").ok();
+    assert!(!logs_in(port, None, None).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn own_server_certificate_needs_no_other_option() {
     let mut cluster = init(2);
     cluster.start_server("a", "--tls-cert restante-cluster/version-3.pem --tls-key restante-cluster/leaf.key");

@@ -225,6 +225,40 @@ async fn only_a_server_certificate_opens_the_peer_protocol() {
     cluster.wait_until_ready();
 }
 
+#[test]
+fn certificate_of_a_removed_server_is_rejected_unless_a_member_uses_it() {
+    let mut cluster = SecureCluster::start(3, "");
+    let lend = |cluster: &SecureCluster, owner: &str| {
+        for file in ["server.pem", "server.key"] {
+            fs::copy(cluster.path(&format!("servers/{owner}/{file}")), cluster.path(&format!("servers/d/{file}")))
+                .unwrap();
+        }
+    };
+    cluster.wait_for_log("c", "has recorded the key");
+    cluster.run("server remove c --yes").ok();
+    cluster.wait_for_log("c", "removed from the cluster");
+    cluster.addresses.remove("c");
+
+    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
+    cluster.run(&format!("cert issue server d={address}")).ok();
+    cluster.run(&format!("server add d={address}")).ok();
+    lend(&cluster, "c");
+    cluster.start_server("d", "");
+    cluster.wait_for_log("d", "the certificate belongs to server c, which was removed");
+
+    cluster.kill("d");
+    lend(&cluster, "b");
+    cluster.start_server("d", "");
+    cluster.addresses.insert("d", address);
+    cluster.wait_until_ready();
+    cluster.wait_for_log("d", "has recorded the key");
+    cluster.run("server remove d --yes").ok();
+    cluster.addresses.remove("d");
+    cluster.stop("b");
+    cluster.start_server("b", "");
+    cluster.wait_until_ready();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn retiring_a_ca_closes_the_connections_that_it_authenticated() {
     let cluster = SecureCluster::start(1, "");

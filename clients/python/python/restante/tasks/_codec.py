@@ -275,6 +275,31 @@ class Codec:
             raise ValueError("the payload is not a JSON object: it is null")
         return arguments
 
+    def decode_message(self, payload: bytes, topic: str | None) -> dict[str, Any]:
+        """The arguments of a default task: the payload in the form that its first parameter asks for, then the topic.
+
+        Raises `ValueError` if the payload does not fit. Unlike the arguments of a call, it is not from a newer release.
+        """
+        if not self._positional:
+            raise Decline(f"task {self._task} is a default task, so it must take (payload) or (payload, topic)")
+        name, *others = self._positional
+        arguments: dict[str, Any] = dict.fromkeys(others[:1], topic)
+        annotation = self._message_type
+        if annotation in (bytes, str):
+            return {name: payload if annotation is bytes else payload.decode(), **arguments}
+        try:
+            return {name: self._message.validator.validate_json(payload, by_name=True), **arguments}
+        except pydantic.ValidationError as error:
+            raise ValueError(f"the payload does not fit parameter '{name}': {_problems(error, 'field')}") from None
+
+    @functools.cached_property
+    def _message_type(self) -> Any:
+        return self._annotations().get(self._positional[0], bytes)
+
+    @functools.cached_property
+    def _message(self) -> _Schema:
+        return _Schema(self._message_type)
+
     def encode_result(self, value: object) -> bytes:
         """Raises `ValueError` unless the value has the annotated type, or if a secret in it would be lost."""
         payload = self._result.serializer.to_json(value, round_trip=True, warnings="error")

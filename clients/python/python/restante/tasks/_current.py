@@ -29,7 +29,7 @@ class RunningJob:
     """
 
     # Few jobs change these, so they are not initialized for each.
-    is_in_function = has_noticed = has_ended = False
+    is_in_function = has_noticed = has_ended = is_plain = False
     thread_calls: tuple[Future[Any], ...] = ()
     forks: tuple[int, ...] = ()
 
@@ -42,6 +42,9 @@ class RunningJob:
         self.thread: int | None = thread
         self.greenlet = greenlet
         self.name = job.header("task")
+        if self.name is None:
+            self.name = job.header("default-task")
+            self.is_plain = True
         self.started = time.monotonic()
 
     def __str__(self) -> str:

@@ -86,9 +86,11 @@ class Execution(_current.RunningJob):
         _current.execution.set(self)
         try:
             if self.name is None:
-                raise ValueError("the message has no header 'task'")
+                raise ValueError("the message has no header 'task', and its queue has no default_task")
             task = self._task = plan.unrestricted.get(self.name) or plan.find(self.name, job)
-            if (payload := job.payload).startswith(b"["):
+            if self.is_plain:
+                arguments = task._codec.decode_message(job.payload, job.topic)
+            elif (payload := job.payload).startswith(b"["):
                 arguments = step_arguments(plan.tasks._connection, task._codec, job)
             else:
                 arguments = task._codec.decode_arguments(payload)

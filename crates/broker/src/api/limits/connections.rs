@@ -1,5 +1,6 @@
 //! Limits on the connections of all protocols.
 
+use restante_proto::security::auth::KeyFingerprint;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -172,12 +173,17 @@ impl Broker {
         Some(ConnectionPermit { broker, admission, is_http: false, is_mqtt: false })
     }
 
-    /// Serves a connection from another server, whose protocol magic has been read.
+    /// Serves a connection from another server, whose protocol magic has been read. `key` is that of its certificate.
     ///
     /// # Errors
     /// The connection failed or broke the peer protocol.
-    pub async fn serve_peer(&self, reader: FrameReader, writer: FrameWriter) -> io::Result<()> {
-        serve_peer(&self.0.process, reader, writer).await
+    pub async fn serve_peer(
+        &self,
+        reader: FrameReader,
+        writer: FrameWriter,
+        key: Option<KeyFingerprint>,
+    ) -> io::Result<()> {
+        serve_peer(&self.0.process, reader, writer, key).await
     }
 
     /// This handle's connection, which must close once it is evicted.

@@ -1,14 +1,11 @@
-//! Cluster administration and backups, and how the audit log describes administration.
+//! Cluster administration and backups.
 
-use restante_proto::job::search::JobAction;
-use restante_proto::request::command::Command;
 use restante_proto::request::operation::{MembershipChange, Operation};
-use restante_proto::routing::{RoutingChange, is_reply_queue};
 use restante_proto::{ErrorCode, Name, RequestId};
 
 use crate::api::security::access::Request;
 use crate::api::session::RequestSession;
-use crate::audit_text;
+use crate::audit_text::describe_administration;
 use crate::backup::export::BackupReader;
 use crate::cluster::admin::{change_membership, transfer_leadership};
 use crate::metrics::limits::Limit;
@@ -76,58 +73,4 @@ impl RequestSession {
         self.caller.begin_administration("download a backup".to_owned()).finish("started");
         Ok(BackupReader::new(self.node.replica.clone(), Some(slot)))
     }
-}
-
-/// Describes a command if it is administration. The description has neither secrets nor their hashes.
-pub(in crate::api) fn describe_administration(command: &Command<'_>) -> Option<String> {
-    let Command::Operate { operation, .. } = command else { return None };
-    Some(match operation {
-        Operation::Access(change) => audit_text::describe(change),
-        Operation::Membership(MembershipChange::AddServer { server, address }) => {
-            format!("add server {server} at {address}")
-        }
-        Operation::Membership(MembershipChange::RemoveServer { server, force: false }) => {
-            format!("remove server {server}")
-        }
-        Operation::Membership(MembershipChange::RemoveServer { server, force: true }) => {
-            format!("remove server {server} by force")
-        }
-        Operation::Membership(MembershipChange::SetDrained { server, drained: true }) => {
-            format!("drain server {server}")
-        }
-        Operation::Membership(MembershipChange::SetDrained { server, drained: false }) => {
-            format!("undrain server {server}")
-        }
-        Operation::Membership(MembershipChange::SetVoters(count)) => format!("set the number of voters to {count}"),
-        Operation::Resume => "resume the cluster".to_owned(),
-        Operation::DeleteObjects { user, resource, key, .. } => {
-            let owner = user.as_ref().map_or("the namespace".to_owned(), |user| format!("user {}", user.name));
-            format!("delete {} {} of {owner}", if key.is_some() { "one of the" } else { "all" }, resource.name())
-        }
-        // An operator needs the time of these in order to restore the moment before.
-        Operation::Purge(address) => format!("purge {address}"),
-        Operation::ChangeJobs(change) if !change.jobs.is_empty() => {
-            let action = match change.action {
-                JobAction::Cancel => "cancel",
-                JobAction::Delete => "delete",
-                JobAction::Retry | JobAction::RunNow => return None,
-            };
-            format!("{action} up to {} jobs of queue {}", change.jobs.len(), change.queue)
-        }
-        Operation::DeleteQueue { queue } => format!("delete queue {queue}"),
-        Operation::DeleteTopic { topic } => format!("delete topic {topic}"),
-        Operation::Routing { connection, change } => match &**change {
-            RoutingChange::PurgeQueue(name) => format!("purge queue {name}"),
-            RoutingChange::DeleteQueue { name, .. } if !is_reply_queue(name) => format!("delete queue {name}"),
-            RoutingChange::DeleteExchange { name, .. } => format!("delete exchange {name}"),
-            RoutingChange::OverrideArguments { name, .. } => format!("override the arguments of queue {name}"),
-            RoutingChange::CloseConnection(id) if *connection != Some(*id) => format!("close AMQP connection {id}"),
-            _ => return None,
-        },
-        Operation::UpdateQuotas(changes) => {
-            let values = changes.iter().map(|change| format!(" {}={}", change.flag(), change.flag_value()));
-            format!("set the quotas:{}", values.collect::<String>())
-        }
-        _ => return None,
-    })
 }

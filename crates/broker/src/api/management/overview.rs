@@ -167,6 +167,7 @@ mod tests {
             declined_by_all: 0,
             dead_letter_percent: 0,
             waiting_dead_letters: 0,
+            parked_dead_letters: 0,
             result_bytes: 0,
             waiting: 0,
             tasks: 0,

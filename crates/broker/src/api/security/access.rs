@@ -129,6 +129,7 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
         | Command::ConsumerLost { .. }
         | Command::DeclareFeatureLevel { .. }
         | Command::DeclareZone { .. }
+        | Command::DeclareKey(_)
         | Command::RaiseFeatureLevel { .. }
         | Command::ReassignClients { .. }
         | Command::ActAs(_)
@@ -289,6 +290,7 @@ fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode
             | AccessQuery::Roles { .. }
             | AccessQuery::Role(_)
             | AccessQuery::HasPasswordHash { .. }
+            | AccessQuery::Objects { .. }
             | AccessQuery::Tokens { user: None, .. } => Need::Admin,
             AccessQuery::User(user)
             | AccessQuery::Tokens { user: Some(user), .. }

@@ -195,6 +195,7 @@ async fn not_even_an_administrator_can_submit_the_commands_of_servers() {
         },
         Command::DeclareFeatureLevel { supported: FeatureLevel(2) },
         Command::DeclareZone { zone: None },
+        Command::DeclareKey([0; 32]),
         Command::RaiseFeatureLevel { level: FeatureLevel(2) },
         Operation::Membership(MembershipChange::RemoveServer { server: "b".parse().expect("a name"), force: false })
             .command(1),
@@ -677,6 +678,7 @@ async fn device_named_admin_is_the_imported_user() {
     assert_eq!(is_admin(with("of the operator"), true).await, Some(true));
     let certified = |common_name: &str, overrides_password: bool| {
         let certificate = Some(runtime::VerifiedCertificate {
+            key: [0; 32],
             common_name: common_name.to_owned(),
             issued_at_ms: 0,
             expires_at_ms: 1 << 42,

@@ -60,6 +60,8 @@ impl Authorizer for Checker<'_> {
                 Ok(())
             }
             Need::Any(kind, name) => grants.require(Action::Monitor, kind, name),
+            Need::AnyDestination if grants.has_destination() => Ok(()),
+            Need::AnyDestination => self.require_on_all(Action::Send, Kind::Queue),
             Need::SubscribeWithin(filter) if grants.may_subscribe_within(filter) => Ok(()),
             Need::SubscribeWithin(filter) => grants.require(Action::Subscribe, Kind::Topic, filter),
             Need::OnAllClients(action) | Need::OnAllQueues(action) => {

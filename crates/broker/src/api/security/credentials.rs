@@ -44,6 +44,29 @@ impl RequestSession {
             .await
     }
 
+    /// Runs `change`, which changes the password of `user`. Then revokes the tokens that `restante login` has made for that user,
+    /// except the caller's own. The change authorizes that, although it may have ended the caller's login.
+    ///
+    /// # Errors
+    /// Those of `change`, or [`RequestError::Unknown`] if the password has changed and some tokens may remain.
+    pub async fn end_logins_after(
+        &self,
+        user: &Name,
+        change: impl Future<Output = Result<(), RequestError>>,
+    ) -> Result<(), RequestError> {
+        change.await?;
+        let own = self.caller.login().map(|login| login.proof);
+        let tokens = self.node.replica.store.state_machine.lock().login_tokens(self.namespace(), user);
+        for token in tokens.into_iter().filter(|token| own != Some(Proof::Token(*token))) {
+            let session = self.with_new_deadline();
+            match session.change_access(self.author(), new_request_id(), AccessChange::RevokeToken { token }).await {
+                Ok(()) | Err(RequestError::Rejected(ErrorCode::NotFound { .. })) => {}
+                Err(_) => return Err(RequestError::Unknown),
+            }
+        }
+        Ok(())
+    }
+
     /// Stores an API token for a user, and returns its id. `token` must come from [`Secret::token`].
     ///
     /// It takes an administrator, or the user itself if it logged in with a password or a certificate. Otherwise a stolen

@@ -439,6 +439,7 @@ fn read(frame: &Frame) -> Sent {
                 | Command::UpdateSession { .. }
                 | Command::DeclareFeatureLevel { .. }
                 | Command::DeclareZone { .. }
+                | Command::DeclareKey(_)
                 | Command::RaiseFeatureLevel { .. }
                 | Command::Tick
                 | Command::AdvanceSchedule(_)

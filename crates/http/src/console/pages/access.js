@@ -72,6 +72,40 @@ const createUser = () =>
     });
   });
 
+/** Describes the objects that have no active owner besides the user `name`. Queues and topics need none. */
+async function stoppingWith(name) {
+  const objects = [];
+  for (let after, more = true; more; more = after != null) {
+    const page = await ensure("GET", withQuery(path`users/${name}/objects`, { after }));
+    objects.push(...page.objects);
+    after = page.next;
+  }
+  return objects
+    .filter(({ kind }) => kind !== "queue" && kind !== "topic")
+    .filter(({ owners }) => !owners.some(({ user, is_active }) => is_active && user !== name))
+    .map(({ description }) => description);
+}
+
+const deleteUser = (name) =>
+  perform(async () => {
+    const stopping = await stoppingWith(name);
+    const heir = { name: "to", label: "Hand its objects to", unset: "No one", hint: "That user needs their permissions." };
+    ask({
+      title: `Delete the user ${name}?`,
+      body: html`
+        <p>Its tokens are revoked. Its connections, sessions, cursors and delayed messages end. It cannot be undone.</p>
+        ${stopping.length > 0 && html`<p>These stop unless you hand them over:</p><ul>${stopping.map((it) => html`<li>${it}</li>`)}</ul>`}`,
+      fields: stopping.length > 0 ? [heir] : [],
+      confirm: "Delete",
+      danger: true,
+      async action({ to }) {
+        if (to) await ensure("POST", path`users/${name}/hand-over`, { to });
+        await change("DELETE", path`users/${name}`);
+        return `Deleted the user ${name}.`;
+      },
+    });
+  });
+
 const editUser = (user) =>
   perform(async () => {
     const url = path`users/${user.name}`;
@@ -97,7 +131,8 @@ const editUser = (user) =>
       async action({ roles, disabled, password }) {
         await ensure("PATCH", url, { roles, disabled });
         if (password) await ensure("PUT", `${url}/password`, { password });
-        return `Saved ${user.name}.`;
+        const stopped = disabled && !user.disabled ? await stoppingWith(user.name) : [];
+        return `Saved ${user.name}.${stopped.length > 0 ? ` These have stopped: ${stopped.join("; ")}.` : ""}`;
       },
     });
   });
@@ -120,8 +155,7 @@ const USER_COLUMNS = [
     cell: (user) => html`
       <${Button} kind="small quiet" icon="key-round" label="Create a token for ${user.name}" onClick=${() => createToken(user.name)} />
       <${Button} kind="small quiet" icon="pencil" label="Edit ${user.name}" onClick=${() => editUser(user)} />
-      <${RemoveButton} what="the user ${user.name}" url=${path`users/${user.name}`}
-        consequence="Its tokens are revoked. Its connections, sessions, cursors, delayed messages, dead-letter routes and subscriptions end, including those that it made for shared queues." />`,
+      <${Button} kind="small quiet" icon="trash" label="Delete the user ${user.name}" onClick=${() => deleteUser(user.name)} />`,
   },
 ];
 

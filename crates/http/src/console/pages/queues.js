@@ -50,6 +50,7 @@ const FIELDS = [
   { name: "result_ttl_ms", label: "Keep results for", type: "duration", unset: "Not kept", half: true },
   { name: "max_result_bytes", label: "Maximum size of results", type: "size", unset: "Cluster quota", half: true },
   { name: "decline_timeout_ms", label: "Keep declined jobs for", type: "duration", unset: "1d", half: true },
+  { name: "default_task", label: "Default task", unset: "None", half: true },
   { name: "private_jobs", label: "Private jobs", type: "checkbox", hint: "A user who may only send sees just its own jobs and results." },
 ];
 

@@ -66,14 +66,22 @@ const createNamespace = () =>
     },
   });
 
-const editNamespace = ({ name, quotas }) =>
+const CROSSING_FIELD = {
+  name: "crosses_topics",
+  label: "Topics meet amq.topic",
+  type: "checkbox",
+  hint: "A publish to a topic also reaches the bindings of the exchange amq.topic, and the reverse.",
+};
+
+const editNamespace = ({ name, quotas, crosses_topics }) =>
   ask({
     title: `Edit the quotas of ${name}`,
-    fields: NAMESPACE_FIELDS,
-    initial: quotas,
+    fields: [...NAMESPACE_FIELDS, CROSSING_FIELD],
+    initial: { ...quotas, crosses_topics },
     confirm: "Save",
-    async action(_, changes) {
+    async action(_, { crosses_topics, ...changes }) {
       await ensure("PATCH", path`namespaces/${name}/quotas`, changes);
+      if (crosses_topics !== undefined) await ensure("PATCH", path`namespaces/${name}`, { crosses_topics });
       return "Saved.";
     },
   });

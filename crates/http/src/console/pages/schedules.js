@@ -13,6 +13,7 @@ import { Badge, Button, Card, Empty, Facts, Figures, Notice, PageHeader, Prose, 
 import { ask, perform } from "../ui/dialog.js";
 import { describe } from "../ui/form.js";
 import { PagedTable, Table } from "../ui/table.js";
+import { ownerNames } from "../parts/owners.js";
 
 const isCron = ({ timing }) => timing === "cron";
 
@@ -262,6 +263,7 @@ export function Schedule({ name, tab }) {
       { label: "Sent", value: number(status.sent) },
       { label: "Missed", value: number(status.missed), note: "too late to send" },
       { label: "Skipped", value: number(status.overlapped), note: "while a job ran" },
+      ...(ownerNames(schedule.owners) ? [{ label: "Owners", value: ownerNames(schedule.owners) }] : []),
     ];
     return {
       badges: badge(schedule),

@@ -7,6 +7,7 @@ import { Badge, Button, Card, Empty, Facts } from "../ui/basics.js";
 import { ask } from "../ui/dialog.js";
 import { PagedTable } from "../ui/table.js";
 import { Destination, Link } from "./detail.js";
+import { ownerNames } from "./owners.js";
 
 const ARGUMENTS_FIELD = { name: "lines", label: "Arguments", type: "lines" };
 
@@ -64,7 +65,7 @@ export function Bindings({ title = "Bindings", scope }) {
   const columns = [
     { title: scope.source ? "To" : "From exchange", kind: "name", cell: otherEnd },
     { title: "Matches", kind: "name", cell: (it) => [it.key, ...argumentLines(it.arguments)].filter(Boolean).join(", ") || NONE },
-    { title: "Owner", kind: "wide", cell: ({ owner }) => owner ?? NONE },
+    { title: "Owners", kind: "wide", cell: ({ owners }) => ownerNames(owners) || NONE },
     ...(mayChange ? [{ kind: "buttons", cell: button }] : []),
   ];
   return html`

@@ -6,6 +6,7 @@ import { Badge, Button, Card, Empty, Loaded } from "../ui/basics.js";
 import { ask } from "../ui/dialog.js";
 import { PagedTable, Table } from "../ui/table.js";
 import { Destination, Link, splitDestination } from "./detail.js";
+import { ownerNames } from "./owners.js";
 
 const WHEN_FULL = { skip: "Skip this subscriber", reject: "Reject the publish" };
 
@@ -86,6 +87,7 @@ export function Subscriptions({ kind, name, mayChange }) {
     },
     { title: "Topic or filter", kind: "name", cell: filterCell },
     { title: "When full", kind: "wide", cell: ({ when_full }) => WHEN_FULL[when_full] },
+    { title: "Owners", kind: "wide", cell: ({ owners }) => ownerNames(owners) },
     mayChange && {
       kind: "buttons",
       cell: (row) =>

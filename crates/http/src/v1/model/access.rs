@@ -2,6 +2,7 @@
 
 use restante_proto::security::access::{self, NamespaceInfo, NamespaceQuota, RoleInfo, UserInfo};
 use restante_proto::security::auth::Secret;
+use restante_proto::security::ownership::ShownObject;
 use restante_proto::security::permission::Permission;
 use restante_proto::{Name, Timestamp, limits};
 use serde::{Deserialize, Serialize};
@@ -308,6 +309,44 @@ pub struct CreateNamespaceRequest {
     pub name: String,
     #[serde(default)]
     pub quotas: NamespaceQuotaChanges,
+}
+
+/// A change to the settings of a namespace.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"crosses_topics": true}))))]
+#[serde(deny_unknown_fields)]
+pub struct UpdateNamespaceRequest {
+    /// Whether its topics and the bindings of the exchange `amq.topic` get each other's messages.
+    pub crosses_topics: bool,
+}
+
+/// A page of the objects that a user owns.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct SharedObjects {
+    /// The objects, by kind and name.
+    pub objects: Vec<ShownObject>,
+    /// The `after` of the next page, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}
+
+/// A request to hand over the objects of a user.
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"to": "billing"}))))]
+#[serde(deny_unknown_fields)]
+pub struct HandOverRequest {
+    /// The user who takes them.
+    #[cfg_attr(test, schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
+    pub to: String,
+}
+
+/// The result of a hand-over.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct HandedOver {
+    /// Number of objects.
+    pub objects: u64,
 }
 
 /// A page of namespaces.

@@ -21,6 +21,9 @@ macro_rules! given {
     (Rate) => {
         RateLimitRequest
     };
+    (Task) => {
+        String
+    };
     ($number:ident) => {
         u64
     };
@@ -42,6 +45,9 @@ macro_rules! validated {
     };
     (Rate, $name:expr, $value:expr) => {
         $value.map(|it| it.map(RateLimitRequest::limit).transpose()).transpose()?
+    };
+    (Task, $name:expr, $value:expr) => {
+        $value.map(|it| it.map(|task| name($name, &task)).transpose()).transpose()?
     };
     ($limit:ident, $name:expr, $value:expr) => {
         $value.map(|it| within($name, it, 1..=INTEGER_MAX)).transpose()?
@@ -104,6 +110,9 @@ mod settings_schema {
             Kind::Overflow(_) => object("Overflow"),
             Kind::Switch(_) => json!({ "type": ["boolean", "null"], "description": description }),
             Kind::Rate(_) => object("RateLimitRequest"),
+            Kind::Task(_) => {
+                json!({ "type": ["string", "null"], "description": description, "minLength": 1, "maxLength": 255, "pattern": "^[^\\x00-\\x1f\\x7f-\\x9f]+$" })
+            }
         }
     }
 

@@ -1,5 +1,6 @@
 //! Exchanges, bindings, declared queues and AMQP connections.
 
+use restante_proto::security::ownership::ObjectOwner;
 use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
@@ -170,9 +171,11 @@ pub struct Binding {
     pub key: String,
     /// The headers to match, and `x-match`.
     pub arguments: BTreeMap<String, serde_json::Value>,
-    /// The user who has added it.
+    /// The first of its owners, who is charged for it.
     pub owner: Option<String>,
-    /// Whether it matches nothing, because its owner has lost a permission.
+    /// The users who have added it.
+    pub owners: Vec<ObjectOwner>,
+    /// Whether its target misses the messages, because none of its owners has the permissions.
     pub suspended: bool,
 }
 
@@ -191,7 +194,7 @@ impl Binding {
 }
 
 impl From<BindingInfo> for Binding {
-    fn from(BindingInfo { binding, owner, is_suspended }: BindingInfo) -> Self {
+    fn from(BindingInfo { binding, owner, owners, is_suspended }: BindingInfo) -> Self {
         Self {
             id: URL_SAFE_NO_PAD.encode(frame::encode(&binding)),
             source: binding.source.to_string(),
@@ -200,6 +203,7 @@ impl From<BindingInfo> for Binding {
             key: binding.key,
             arguments: show_arguments(binding.arguments),
             owner: owner.map(|it| it.to_string()),
+            owners,
             suspended: is_suspended,
         }
     }
@@ -270,6 +274,10 @@ pub struct AmqpQueue {
     pub overrides: BTreeMap<String, serde_json::Value>,
     /// Number of its dead letters that are yet to be routed.
     pub waiting_dead_letters: u64,
+    /// The first few full queues for which they wait, with their numbers.
+    pub waiting_for: BTreeMap<String, u64>,
+    /// The users for whom its dead-letter exchange acts.
+    pub route_owners: Vec<ObjectOwner>,
 }
 
 impl From<DeclaredQueueInfo> for AmqpQueue {
@@ -284,6 +292,8 @@ impl From<DeclaredQueueInfo> for AmqpQueue {
             arguments: show_arguments(declaration.arguments),
             overrides: show_arguments(info.overrides),
             waiting_dead_letters: info.waiting_dead_letters,
+            waiting_for: info.waiting_for.into_iter().map(|(queue, count)| (queue.to_string(), count)).collect(),
+            route_owners: info.route_owners,
         }
     }
 }

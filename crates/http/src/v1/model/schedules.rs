@@ -1,5 +1,6 @@
 //! Schedules.
 
+use restante_proto::security::ownership::ObjectOwner;
 use std::collections::BTreeMap;
 
 use restante_proto::job::declaration::ReleaseName;
@@ -151,6 +152,8 @@ pub struct Schedule {
     pub overlap: OverlapPolicy,
     /// What it has done so far.
     pub status: ScheduleStatus,
+    /// The users who have created, repeated or edited it.
+    pub owners: Vec<ObjectOwner>,
     /// The next occurrences in RFC 3339: five, or in a listing one. Empty if it is paused.
     pub next: Vec<String>,
     /// Where `cron` means something else in other schedulers, and how to write it unambiguously.
@@ -189,7 +192,7 @@ pub struct ScheduleStatus {
 }
 
 impl From<ScheduleInfo> for Schedule {
-    fn from(ScheduleInfo { name, schedule, status, next }: ScheduleInfo) -> Self {
+    fn from(ScheduleInfo { name, schedule, status, next, owners }: ScheduleInfo) -> Self {
         let warnings = schedule.timing.warnings();
         let (cron, zone, every_ms) = match schedule.timing {
             Timing::Cron { expression, zone } => (Some(expression), Some(zone), None),
@@ -225,6 +228,7 @@ impl From<ScheduleInfo> for Schedule {
                 declared_by: status.declared_by,
                 omitted_by: status.omitted_by,
             },
+            owners,
             next: next.iter().map(Timestamp::to_string).collect(),
             warnings,
         }

@@ -1,5 +1,6 @@
 //! Destinations, topics, subscriptions, delayed messages and delivery receipts.
 
+use restante_proto::security::ownership::ObjectOwner;
 use std::collections::BTreeMap;
 
 use restante_proto::messaging::sharing::{self, Address, Recipients, WhenFull};
@@ -224,8 +225,10 @@ pub struct Subscription {
     pub filter: String,
     /// What a publish does if the subscriber is full.
     pub when_full: WhenFull,
-    /// Whether publishes skip it, because the user who made it may no longer subscribe to the filter.
+    /// Whether publishes skip it, because none of its owners may subscribe to the filter.
     pub suspended: bool,
+    /// The users who have made or repeated it.
+    pub owners: Vec<ObjectOwner>,
 }
 
 /// A page of subscriptions.
@@ -248,6 +251,7 @@ impl From<query::Page<query::Subscription>> for SubscriptionPage {
             filter: item.filter.to_string(),
             when_full: item.when_full,
             suspended: item.suspended,
+            owners: item.owners.clone(),
         };
         Self { subscriptions: page.items.iter().map(subscription).collect(), next }
     }

@@ -124,7 +124,7 @@ impl Model {
         if let Some(old) = self.destinations[&id].queue.amqp.clone()
             && first.arguments.contains_key(arguments::DEAD_LETTER_EXCHANGE)
         {
-            let declarers = self.add_declarer(&old.owner, &old.declarers, &call.actor);
+            let declarers = self.add_co_owner(&old.owner, &old.declarers, &call.actor);
             self.destinations[&id].queue.amqp = Some(Declared { declarers, ..old });
         }
         self.use_queue(id);
@@ -153,7 +153,8 @@ impl Model {
         Ok(())
     }
 
-    /// A setting follows its argument only if that changes. The dead-letter exchange of an administrator acts for the namespace.
+    /// A setting follows its argument only if that changes. A route that differs from the declared one acts only for
+    /// the users who have stated it.
     fn override_arguments(&mut self, call: &Applied, id: Id, overrides: Arguments) -> Result<(), ErrorCode> {
         let old = self.destinations[&id].queue.amqp.clone().ok_or(invalid("the queue was not declared"))?;
         let rules = QueueRules::of(&old.declaration, &overrides)?;
@@ -178,11 +179,20 @@ impl Model {
         let changes = Vec::from_iter(changes.into_iter().flatten());
         let of = &self.destinations[&id];
         self.changed_settings(of.namespace, &of.name, of.queue.settings.clone(), changes.clone())?;
-        let owner = match self.is_admin(&call.actor) && overrides.contains_key(arguments::DEAD_LETTER_EXCHANGE) {
-            true => self.namespace_account(call.namespace()),
-            false => of.account.clone(),
+        let creator = of.account.clone();
+        let is_declared =
+            QueueRules::of(&old.declaration, &Arguments::new()).is_ok_and(|it| route(&it) == route(&rules));
+        let (owner, editors) = match self.follows_release_0_3() {
+            true if self.is_admin(&call.actor) && overrides.contains_key(arguments::DEAD_LETTER_EXCHANGE) => {
+                (self.namespace_account(call.namespace()), Vec::new())
+            }
+            true => (creator, Vec::new()),
+            false if route(&rules) == route(&old.rules) => {
+                (old.owner.clone(), self.add_editor(&old.editors, &call.actor))
+            }
+            false => (creator, Vec::from_iter((!is_declared).then(|| call.actor.clone()))),
         };
-        self.destinations[&id].queue.amqp = Some(Declared { overrides, rules, owner, ..old });
+        self.destinations[&id].queue.amqp = Some(Declared { overrides, rules, owner, editors, ..old });
         self.use_queue(id);
         self.update_queue(call, id, changes)
     }

@@ -1,65 +1,72 @@
 //! Sends to exchanges, and the sends of connections that a length limit refuses.
 
-use std::collections::BTreeSet;
+use restante_proto::messaging::sharing::{SendOptions, Target, WhenFull};
+use restante_proto::routing::headers::Envelope;
+use restante_proto::security::auth::Actor;
+use restante_proto::{SendOutcome, SendRejection};
 
-use restante_proto::messaging::sharing::{SendOptions, Target};
-use restante_proto::{Id, SendOutcome, SendRejection};
-
-use crate::rules::amqp::lengths::Admission;
+use crate::rules::amqp::matching::Matched;
+use crate::rules::destinations::capacity::Load;
 use crate::rules::sending::sends::Route;
-use crate::state::ensure;
+use crate::state::{ensure, valid_name};
 use crate::{Message, Model};
 
 impl Model {
     /// Sends a producer's message to anything but a job or an ack-and-send.
     pub(in crate::rules) fn send(
         &mut self,
-        message: Message,
+        actor: &Actor,
+        mut message: Message,
         to: &Target<'_>,
         options: SendOptions,
     ) -> Result<SendOutcome, SendRejection> {
-        let namespace = self.producers[&message.producer].owner.namespace;
+        let namespace = actor.namespace;
         if let Target::Exchange(exchange) = to {
-            let queues = self.match_publish(namespace, exchange, &message.content)?;
-            let is_returned = options.mandatory && queues.is_empty();
-            let full = if is_returned { 0 } else { self.copy_to(message, to, options, &queues)? };
-            self.count_routed(namespace, exchange, queues.is_empty());
+            let matched = self.match_publish(actor, exchange, &message.content)?;
+            message.topic = matched.crossing.and(Envelope::of(&message.content).routing_key).map(valid_name);
+            let route = self.route_to(namespace, &message, &matched, |_| Some(Load::of(&message)));
+            let is_unroutable = !route.has_matched && route.logs.is_empty();
+            let is_returned = options.mandatory && is_unroutable;
+            let (inboxes, full) = if is_returned { (0, 0) } else { self.copy_to(message, to, options, route)? };
+            self.count_routed(namespace, exchange, is_unroutable);
             ensure(!is_returned, SendRejection::NoSubscribers)?;
-            return Ok(SendOutcome::Reached { inboxes: queues.len() as u32 - full, full });
+            return Ok(SendOutcome::Reached { inboxes, full });
         }
         if let Target::Queue(name) = to
             && self.connections.contains_key(&message.producer)
             && options.suits_exchange()
             && let Ok(id) = self.usable_queue(namespace, name).map(|it| it.id)
         {
-            ensure(self.copy_to(message, to, options, &[id].into())? == 0, SendRejection::LengthLimit)?;
+            let matched = Matched { queues: [(id, Some(WhenFull::Reject))].into(), crossing: None };
+            let route = self.route_to(namespace, &message, &matched, |_| Some(Load::of(&message)));
+            ensure(self.copy_to(message, to, options, route)?.1 == 0, SendRejection::LengthLimit)?;
             return Ok(SendOutcome::Accepted(self.destinations[&id].end));
         }
         self.send_as(self.sender_of(message.producer), message, to, options)
     }
 
-    /// A quota rejects all copies, but a length limit refuses only that of its queue. Returns the number of rejections.
+    /// Stores the copies, unless a full target makes the publisher wait. Returns how many targets have taken theirs, and how many
+    /// have refused it.
     fn copy_to(
         &mut self,
         message: Message,
         to: &Target<'_>,
         options: SendOptions,
-        queues: &BTreeSet<Id>,
-    ) -> Result<u32, SendRejection> {
-        let [full, accepting, dead_lettering] =
-            [Admission::Full, Admission::Accept, Admission::DeadLetter].map(|answer| {
-                BTreeSet::from_iter(queues.iter().copied().filter(|id| self.admission(*id, &message) == answer))
-            });
+        route: Route,
+    ) -> Result<(u32, u32), SendRejection> {
         // A connection waits for a full queue, which cannot help a message that exceeds the whole quota.
         let is_final = self.connections.contains_key(&message.producer)
-            && queues.iter().any(|id| message.cost() > self.limit(*id).bytes);
-        ensure(full.is_empty(), if is_final { SendRejection::LargerThanQueue } else { SendRejection::QueueFull })?;
+            && route.rejecting.iter().any(|id| message.cost() > self.limit(*id).bytes);
+        ensure(!route.is_overfull, if is_final { SendRejection::LargerThanQueue } else { SendRejection::QueueFull })?;
         let (caller, sender) = self.sender_of(message.producer);
-        let route = Route { recipients: &accepting | &dead_lettering, ..Route::default() };
         let mut routed = [(self.address((caller.clone(), sender), message, to.clone(), options), route)];
         self.admit(&caller, options.idempotency_key.map(|_| sender), &mut routed, 0)?;
-        self.store(&routed[0].0, &routed[0].1);
-        dead_lettering.into_iter().for_each(|id| self.refuse_last(id));
-        Ok((queues.len() - accepting.len()) as u32)
+        let [(outgoing, route)] = &mut routed;
+        let refused = route.skipped.len() - route.excused + route.dead_lettering.len();
+        if self.follows_release_0_3() || matches!(to, Target::Queue(_)) {
+            route.skipped.clear();
+        }
+        self.store(outgoing, route);
+        Ok(((route.recipients.len() - route.dead_lettering.len()) as u32, refused as u32))
     }
 }

@@ -5,7 +5,6 @@ use restante_proto::routing::headers::{Envelope, head};
 use restante_proto::routing::{DeathReason, QueueRules};
 use restante_proto::{Id, Offset};
 
-use crate::rules::destinations::capacity::Load;
 use crate::state::Rest;
 use crate::{Destination, Message, Model, Removal, Stored, Work};
 
@@ -21,7 +20,7 @@ pub(crate) enum Admission {
     Full,
 }
 
-fn payload_bytes(message: &Message) -> u64 {
+pub(in crate::rules) fn payload_bytes(message: &Message) -> u64 {
     message.content.len().saturating_sub(head(&message.content).len()) as u64
 }
 
@@ -60,15 +59,11 @@ impl Model {
         ready + messages > taken && exceeds(&declared.rules, ready + messages - taken, bytes_left + bytes)
     }
 
-    pub(super) fn admission(&self, id: Id, message: &Message) -> Admission {
-        self.admission_if(id, message, self.is_at_quota(id, Load::of(message)))
-    }
-
     /// A refused message needs room only if it becomes a dead letter.
-    pub(super) fn admission_if(&self, id: Id, message: &Message, is_at_quota: bool) -> Admission {
+    pub(in crate::rules) fn admission(&self, id: Id, payload_bytes: u64, is_at_quota: bool) -> Admission {
         let with_room = |admission| if is_at_quota { Admission::Full } else { admission };
         match self.destinations[&id].queue.amqp.as_ref().map(|declared| &declared.rules) {
-            _ if !self.refuses(id, 1, payload_bytes(message)) => with_room(Admission::Accept),
+            _ if !self.refuses(id, 1, payload_bytes) => with_room(Admission::Accept),
             Some(QueueRules { overflow: LengthOverflow::RejectPublishDlx, dead_letter_exchange: Some(_), .. }) => {
                 with_room(Admission::DeadLetter)
             }
@@ -77,7 +72,7 @@ impl Model {
     }
 
     /// Dead-letters the message that was just appended after [`Admission::DeadLetter`].
-    pub(super) fn refuse_last(&mut self, id: Id) {
+    pub(in crate::rules) fn refuse_last(&mut self, id: Id) {
         self.drop_for_length(id, self.destinations[&id].end);
     }
 

@@ -1,17 +1,58 @@
 //! Which queues an exchange routes a message to.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use restante_proto::messaging::sharing::WhenFull;
+use restante_proto::messaging::topic::is_topic;
 use restante_proto::routing::headers::{self, Envelope};
 use restante_proto::routing::{
-    Arguments, BUILT_IN_EXCHANGES, Binding, BindingTarget, ExchangeDeclaration, ExchangeKind, Value,
+    Arguments, BUILT_IN_EXCHANGES, Binding, BindingTarget, ExchangeDeclaration, ExchangeKind, TOPIC_EXCHANGE, Value,
+    WHEN_FULL,
 };
 use restante_proto::security::auth::Actor;
 use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{Id, NamespaceId, SendRejection};
 
 use crate::state::{ensure, valid_name};
-use crate::{Declared, Model, Owner, StoredBinding, StoredExchange};
+use crate::{Destination, Model, Owner, StoredBinding, StoredExchange};
+
+/// How a message enters its first exchange.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Entry {
+    /// A client has published it there.
+    Published,
+    /// It was published to the topic that is its routing key.
+    FromTopic,
+    /// It has left a queue.
+    DeadLettered,
+}
+
+/// A message as exchanges see it.
+#[derive(Clone, Copy)]
+pub struct Routed<'a> {
+    /// Its namespace.
+    pub namespace: NamespaceId,
+    /// How it enters.
+    pub entry: Entry,
+    /// The routing key, followed by those of `CC` and `BCC`.
+    pub keys: &'a [&'a str],
+    /// Its headers and its payload.
+    pub content: &'a [u8],
+    /// Who has sent it, if that is known.
+    pub sender: Option<&'a Owner>,
+}
+
+/// Where an exchange routes a message.
+#[derive(Default)]
+pub struct Matched {
+    /// The queues, each with what happens if it is full, or `None` if all bindings to it are suspended.
+    pub queues: BTreeMap<Id, Option<WhenFull>>,
+    /// If it also reaches the topic that its routing key names, whether subscribers may make its publisher wait.
+    pub crossing: Option<WhenFull>,
+}
+
+/// One step of a message from an exchange: where it leads, its policy or `None` if it is suspended, and for whom it acts.
+type Step<'a> = (BindingTarget, Option<WhenFull>, Option<&'a Actor>);
 
 fn words(key: &str) -> Vec<&str> {
     if key.is_empty() { Vec::new() } else { key.split('.').collect() }
@@ -26,7 +67,9 @@ fn matches_pattern(pattern: &[&str], key: &[&str]) -> bool {
 }
 
 /// A void argument asks only that the header is present.
-fn matches_table(mut wanted: Arguments, table: &Arguments) -> bool {
+fn matches_table(stored: &StoredBinding, table: &Arguments) -> bool {
+    let mut wanted = stored.binding.arguments.clone();
+    wanted.retain(|name, _| name != WHEN_FULL || stored.always_waits);
     let mode = if let Some(Value::Text(mode)) = wanted.remove("x-match") { mode } else { "all".to_owned() };
     wanted.retain(|name, _| mode.ends_with("with-x") || !name.starts_with("x-"));
     let met =
@@ -57,7 +100,7 @@ impl Model {
         })
     }
 
-    pub(super) fn copies_of_binding(&self, namespace: NamespaceId, binding: &Binding) -> Vec<Id> {
+    pub(crate) fn copies_of_binding(&self, namespace: NamespaceId, binding: &Binding) -> Vec<Id> {
         self.bindings.keys_where(|it| it.owner.namespace == namespace && it.binding == *binding && !it.is_orphan())
     }
 
@@ -67,104 +110,174 @@ impl Model {
         copies.any(|it| it.owner == *owner && !self.is_binding_suspended(it))
     }
 
-    /// Whether a user is neither deleted nor past the end of its JWT.
-    pub(super) fn is_current(&self, actor: &Actor) -> bool {
-        !self.is_deleted(actor)
-            && actor.subject.iter().filter_map(|it| it.claims()).all(|it| self.now.utc < it.expires_at)
-    }
-
-    /// The users for whom an alternate or a dead-letter exchange may act.
-    fn route_actors<'a>(&'a self, owner: &Owner, declarers: &'a [Actor]) -> Vec<&'a Actor> {
-        declarers.iter().filter(|it| self.is_current(it)).chain(self.standing_actor(owner)).collect()
-    }
-
     /// Whether the owner of a binding could not add it now.
     pub fn is_binding_suspended(&self, StoredBinding { owner, binding, .. }: &StoredBinding) -> bool {
         !self.standing_actor(owner).is_some_and(|actor| self.may_bind(actor, &binding.source, &binding.target))
     }
 
-    /// Whether a queue may pass a dead letter to an exchange, which routes it to `queues`.
-    pub fn may_route(&self, from: &Declared, exchange: &str, queues: &BTreeSet<Id>) -> bool {
-        self.route_actors(&from.owner, &from.declarers).into_iter().any(|actor| match exchange {
-            "" => queues.iter().all(|id| self.may_publish(actor, "", &self.destinations[id].name)),
-            _ => self.may_publish(actor, exchange, ""),
+    /// Whether a queue may pass a dead letter on: through the default exchange to the queues that are `named`, and otherwise to its
+    /// exchange.
+    pub fn may_route(&self, from: &Destination, named: &[Id]) -> bool {
+        let Some(declared) = &from.queue.amqp else { return false };
+        let exchange = declared.rules.dead_letter_exchange.as_deref().filter(|_| named.is_empty()).unwrap_or_default();
+        self.acting_for((&declared.owner, &declared.declarers, &declared.editors)).into_iter().any(|actor| {
+            (self.follows_release_0_3() || self.permits(actor, Action::Consume, Kind::Queue, &from.name))
+                && self.may_publish(actor, exchange, "")
+                && named.iter().all(|id| self.may_publish(actor, "", &self.destinations[id].name))
         })
     }
 
-    /// The queues for a message with these routing `keys`, or `None` if there is no such exchange. The default exchange has
-    /// the empty name, and routes to the queues that the keys name.
-    pub fn match_exchange(
-        &self,
-        namespace: NamespaceId,
-        exchange: &str,
-        keys: &[&str],
-        content: &[u8],
-    ) -> Option<BTreeSet<Id>> {
-        let queue = |name: &str| self.usable_queue(namespace, name).ok().map(|it| it.id);
-        if exchange.is_empty() {
-            return Some(keys.iter().filter_map(|key| queue(key)).collect());
-        }
-        self.exchange(namespace, exchange)?;
-        let mut reached = BTreeSet::new();
-        let mut next = vec![BindingTarget::Exchange(valid_name(exchange))];
-        while let Some(target) = next.pop() {
-            if let (true, BindingTarget::Exchange(name)) = (reached.insert(target.clone()), &target) {
-                let bound = self.bound_targets(namespace, name, keys, content);
-                next.extend(if bound.is_empty() { self.alternate_targets(namespace, name, keys) } else { bound });
-            }
-        }
-        Some(
-            reached
-                .iter()
-                .filter(|it| matches!(it, BindingTarget::Queue(_)))
-                .filter_map(|it| queue(it.name()))
-                .collect(),
-        )
+    /// Whether messages cross between `topic` and `amq.topic`.
+    pub fn crosses(&self, namespace: NamespaceId, topic: &str) -> bool {
+        self.namespaces.get(&namespace).is_some_and(|it| it.crosses_topics)
+            && !topic.starts_with('$')
+            && is_topic(topic)
     }
 
-    fn bound_targets(&self, namespace: NamespaceId, name: &str, keys: &[&str], content: &[u8]) -> Vec<BindingTarget> {
+    /// Whether the key of any binding of `amq.topic` matches `topic`.
+    pub(crate) fn has_binding_for(&self, namespace: NamespaceId, topic: &str) -> bool {
+        let bindings = self.bindings_from(namespace, TOPIC_EXCHANGE);
+        bindings.iter().any(|id| matches_pattern(&words(&self.bindings[id].binding.key), &words(topic)))
+    }
+
+    /// The queues that a publish to `topic` reaches through `amq.topic`.
+    pub(crate) fn match_topic(&self, namespace: NamespaceId, topic: &str, content: &[u8]) -> Matched {
+        let routed = Routed { namespace, entry: Entry::FromTopic, keys: &[topic], content, sender: None };
+        self.match_exchange(TOPIC_EXCHANGE, routed).filter(|_| self.crosses(namespace, topic)).unwrap_or_default()
+    }
+
+    /// Where a message goes, or `None` if there is no such exchange. The default exchange has the empty name, and routes to the
+    /// queues that the keys name. A queue can make publishers wait only if every step of some path to it may.
+    pub fn match_exchange(&self, exchange: &str, routed: Routed<'_>) -> Option<Matched> {
+        let namespace = routed.namespace;
+        let mut matched = Matched::default();
+        let mut next = match exchange {
+            "" => Vec::from_iter(self.named_queues(routed, None).map(|it| (it, Some(WhenFull::Reject), None))),
+            _ => self.exchange(namespace, exchange).map(|_| self.steps(exchange, routed, WhenFull::Reject))?,
+        };
+        let mut visited = BTreeSet::new();
+        while let Some((target, policy, actor)) = next.pop() {
+            match (target, policy) {
+                (BindingTarget::Queue(name), _) => {
+                    let known = matched.queues.entry(self.queue(namespace, &name).ok()?.id).or_default();
+                    *known = known.iter().copied().chain(policy).min();
+                }
+                (BindingTarget::Exchange(name), Some(policy)) => {
+                    if *name == *TOPIC_EXCHANGE && actor.is_some_and(|it| self.may_cross(it, routed)) {
+                        matched.crossing = matched.crossing.into_iter().chain([policy]).min();
+                    }
+                    if *name != *exchange && visited.insert((name.clone(), policy)) {
+                        next.extend(self.steps(&name, routed, policy));
+                    }
+                }
+                (BindingTarget::Exchange(_), None) => {}
+            }
+        }
+        matched.queues.retain(|_, policy| policy.is_some() || !self.follows_release_0_3());
+        Some(matched)
+    }
+
+    /// Whether a message that `actor` passes to `amq.topic` also reaches its topic.
+    fn may_cross(&self, actor: &Actor, routed: Routed<'_>) -> bool {
+        routed.entry == Entry::Published
+            && self.crosses(routed.namespace, routed.keys[0])
+            && self.permits(actor, Action::Publish, Kind::Topic, routed.keys[0])
+    }
+
+    /// The queues that the keys name. On the route of `actor` or of a dead letter, `CC` and `BCC` need the sender's permission too.
+    fn named_queues(&self, routed: Routed<'_>, actor: Option<&Actor>) -> impl Iterator<Item = BindingTarget> {
+        let is_checked = self.follows_release_0_3() || (actor.is_none() && routed.entry == Entry::Published);
+        let may_copy = move |key: &str| {
+            routed.sender.is_none_or(|sender| self.actor_of(sender).is_some_and(|it| self.may_publish(&it, "", key)))
+        };
+        let keys = routed.keys.iter().enumerate().filter(move |(at, key)| *at == 0 || is_checked || may_copy(key));
+        let queues = keys.filter_map(move |(_, key)| self.usable_queue(routed.namespace, key).ok());
+        let allowed = queues.filter(move |it| actor.is_none_or(|actor| self.may_publish(actor, "", &it.name)));
+        Vec::from_iter(allowed.map(|it| BindingTarget::Queue(it.name.clone()))).into_iter()
+    }
+
+    /// The user of an account, which may be closed. That of a user of an identity provider is then unknown.
+    fn actor_of(&self, owner: &Owner) -> Option<Actor> {
+        let stored = [owner.namespace, NamespaceId::DEFAULT].into_iter().filter_map(|home| {
+            let name = &owner.user.as_ref()?.name;
+            self.user(home, name)
+                .map(|_| Actor { namespace: owner.namespace, subject: Some(self.stored_user(home, name)) })
+        });
+        self.accounts.get(owner).cloned().or_else(|| { stored }.find(|it| Owner::of(it) == *owner))
+    }
+
+    /// The steps from an exchange that a message has reached on a path with this policy.
+    fn steps(&self, name: &str, routed: Routed<'_>, path: WhenFull) -> Vec<Step<'_>> {
+        let mut steps = self.bound_steps(name, routed, path);
+        if steps.iter().all(|(_, policy, _)| policy.is_none()) {
+            steps.extend(self.alternate_steps(name, routed, path));
+        }
+        steps
+    }
+
+    fn bound_steps(&self, name: &str, routed: Routed<'_>, path: WhenFull) -> Vec<Step<'_>> {
+        let Routed { namespace, keys, content, .. } = routed;
+        let is_from_topic = routed.entry == Entry::FromTopic && name == TOPIC_EXCHANGE;
         let kind = self.exchange(namespace, name).expect("the exchange exists").kind;
         let all = self.bindings_from(namespace, name).into_iter().map(|id| &self.bindings[&id]);
-        let matching = all.filter(|StoredBinding { binding, .. }| match kind {
+        let matching = all.filter(|stored @ StoredBinding { binding, .. }| match kind {
             ExchangeKind::Fanout => true,
             ExchangeKind::Direct => keys.contains(&binding.key.as_str()),
             ExchangeKind::Topic => keys.iter().any(|key| matches_pattern(&words(&binding.key), &words(key))),
-            ExchangeKind::Headers => matches_table(binding.arguments.clone(), &headers::table(content)),
+            ExchangeKind::Headers => matches_table(stored, &headers::table(content)),
         });
-        matching
-            .filter(|it| !it.is_orphan() && !self.is_binding_suspended(it))
-            .map(|it| it.binding.target.clone())
-            .filter(|to| matches!(to, BindingTarget::Exchange(_)) || self.usable_queue(namespace, to.name()).is_ok())
-            .collect()
+        let is_usable = |to: &BindingTarget| {
+            matches!(to, BindingTarget::Exchange(_)) || self.usable_queue(namespace, to.name()).is_ok()
+        };
+        let steps = matching.filter(|it| !it.is_orphan() && is_usable(&it.binding.target)).filter_map(|it| {
+            let target = it.binding.target.clone();
+            let Some(actor) = self.standing_actor(&it.owner).filter(|_| !self.is_binding_suspended(it)) else {
+                return Some((target, None, None));
+            };
+            let manages = self.permits(actor, Action::Manage, Kind::Exchange, name);
+            let on_topic = |action| self.permits(actor, action, Kind::Topic, keys[0]);
+            let stated = it.binding.when_full().ok().flatten();
+            let waits = match is_from_topic {
+                true if !on_topic(Action::Subscribe) => return None,
+                true => stated == Some(WhenFull::Reject) && manages && on_topic(Action::Manage),
+                false => it.always_waits || (stated != Some(WhenFull::Skip) && manages),
+            };
+            Some((target, Some(if waits { path } else { WhenFull::Skip }), Some(actor)))
+        });
+        steps.collect()
     }
 
-    fn alternate_targets(&self, namespace: NamespaceId, name: &str, keys: &[&str]) -> Vec<BindingTarget> {
-        let Some((_, stored)) = self.stored_exchange(namespace, name) else { return Vec::new() };
-        let mut actors = self.route_actors(&stored.owner, &stored.declarers);
-        actors.retain(|actor| self.permits(actor, Action::Subscribe, Kind::Exchange, name));
-        let may_publish = |to: &str, key: &str| actors.iter().any(|actor| self.may_publish(actor, to, key));
-        match stored.declaration.alternate.as_deref() {
-            Some("") => {
-                let queues = keys.iter().filter_map(|key| self.usable_queue(namespace, key).ok());
-                queues.filter(|it| may_publish("", &it.name)).map(|it| BindingTarget::Queue(it.name.clone())).collect()
-            }
-            Some(to) if self.exchange(namespace, to).is_some() && may_publish(to, "") => {
-                vec![BindingTarget::Exchange(valid_name(to))]
-            }
-            _ => Vec::new(),
+    fn alternate_steps(&self, name: &str, routed: Routed<'_>, path: WhenFull) -> Vec<Step<'_>> {
+        let Some((_, stored)) = self.stored_exchange(routed.namespace, name) else { return Vec::new() };
+        let mut steps = Vec::new();
+        for actor in self.acting_for((&stored.owner, &stored.declarers, &[])) {
+            let waits = self.follows_release_0_3() || self.permits(actor, Action::Manage, Kind::Exchange, name);
+            let policy = Some(if waits { path } else { WhenFull::Skip });
+            let targets = match stored.declaration.alternate.as_deref() {
+                _ if !self.permits(actor, Action::Subscribe, Kind::Exchange, name) => Vec::new(),
+                Some("") => self.named_queues(routed, Some(actor)).collect(),
+                Some(to) if self.exchange(routed.namespace, to).is_some() && self.may_publish(actor, to, "") => {
+                    vec![BindingTarget::Exchange(valid_name(to))]
+                }
+                _ => Vec::new(),
+            };
+            steps.extend(targets.into_iter().map(|target| (target, policy, Some(actor))));
         }
+        steps
     }
 
-    /// The queues for a client's send to an exchange.
-    pub(super) fn match_publish(
-        &self,
-        namespace: NamespaceId,
-        exchange: &str,
-        content: &[u8],
-    ) -> Result<BTreeSet<Id>, SendRejection> {
+    /// Where a client's send to an exchange goes.
+    pub fn match_publish(&self, actor: &Actor, exchange: &str, content: &[u8]) -> Result<Matched, SendRejection> {
+        let namespace = actor.namespace;
         ensure(self.exchange(namespace, exchange).is_none_or(|it| !it.internal), SendRejection::InternalExchange)?;
         let keys = Vec::from_iter(Envelope::of(content).keys());
-        self.match_exchange(namespace, exchange, &keys, content).ok_or(SendRejection::NoSuchExchange)
+        let routed =
+            Routed { namespace, entry: Entry::Published, keys: &keys, content, sender: Some(&Owner::of(actor)) };
+        let mut matched = self.match_exchange(exchange, routed).ok_or(SendRejection::NoSuchExchange)?;
+        if exchange == TOPIC_EXCHANGE {
+            matched.crossing = self.may_cross(actor, routed).then_some(WhenFull::Reject);
+        }
+        Ok(matched)
     }
 
     /// Counts a message that was published or dead-lettered to an exchange, if that exists.

@@ -3,7 +3,8 @@
 mod connections;
 mod declarations;
 mod exchange_sends;
-mod lengths;
-mod matching;
+pub(super) mod lengths;
+pub(crate) mod matching;
+mod parked;
 mod rerouting;
 mod routing;

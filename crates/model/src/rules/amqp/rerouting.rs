@@ -1,21 +1,31 @@
-//! The dead letters of declared queues. Each waits behind the earlier ones of its queue, until all of its targets take it.
+//! The dead letters of declared queues. Each is routed once, in order. A copy that its target cannot take is parked.
 
+use restante_proto::messaging::sharing::WhenFull;
 use restante_proto::queue::{DeadLetter, History};
 use restante_proto::routing::headers::Envelope;
-use restante_proto::routing::{Death, DeathReason, Rerouted};
+use restante_proto::routing::{Death, DeathReason, Rerouted, TOPIC_EXCHANGE};
 use restante_proto::{Id, Name, Offset, Time, limits};
 
-use crate::rules::amqp::lengths::Admission;
+use crate::rules::amqp::lengths::{Admission, payload_bytes};
+use crate::rules::amqp::matching::{Entry, Routed};
+use crate::rules::amqp::parked::Passage;
 use crate::rules::delivery::retries::shortened;
 use crate::rules::destinations::capacity::Load;
 use crate::state::{Rest, later};
-use crate::{Arrival, Destination, Model, Removal, Stored, WaitingLetter, Work};
+use crate::{Destination, Model, ParkedLetter, Removal, Stored, WaitingLetter, Work};
 
 /// A dead letter goes to no queue that it has left since a consumer last rejected it, and nowhere once those are too many to
 /// remember.
 fn may_enter(route: &Rerouted, queue: &Name) -> bool {
     let since_reject = route.deaths.split(|death| death.reason == DeathReason::Rejected).next().unwrap_or_default();
     since_reject.len() < limits::DEATHS_MAX - 1 && since_reject.iter().all(|death| death.queue != *queue)
+}
+
+/// What happens to the copy of a dead letter for one target.
+enum Copy {
+    Entered(Load, Admission),
+    Parked(Box<ParkedLetter>),
+    Skipped,
 }
 
 impl Destination {
@@ -28,13 +38,17 @@ impl Destination {
         self.has_dead_letter_exchange() || (self.queue.amqp.is_some() && self.retry().dead_letter_queue.is_none())
     }
 
-    /// The route of one of its dead letters, if it still has an exchange for them.
-    fn route_of(&self, WaitingLetter { stored, reason }: &WaitingLetter) -> Option<Rerouted> {
+    /// The route of one of its dead letters, if it still has an exchange for them. With `reads_topic`, its topic counts as the
+    /// routing key by which it has arrived.
+    fn route_of(&self, WaitingLetter { stored, reason }: &WaitingLetter, reads_topic: bool) -> Option<Rerouted> {
         let rules = &self.queue.amqp.as_ref()?.rules;
         let (exchange, key, had_copies, earlier) =
             match (&stored.history.rerouted, Envelope::of(&stored.message.content)) {
                 (Some(last), _) => {
                     (last.exchange.as_str(), last.routing_key.as_str(), last.has_copies, last.deaths.clone())
+                }
+                (None, sent) if let Some(topic) = stored.message.topic.as_ref().filter(|_| reads_topic) => {
+                    (sent.exchange.unwrap_or(TOPIC_EXCHANGE), topic.as_str(), true, Vec::new())
                 }
                 (None, Envelope { exchange: None, routing_key: None, .. }) => {
                     ("", self.name.as_str(), true, Vec::new())
@@ -82,19 +96,26 @@ impl Model {
         self.letters_of(queue).next().map(|(number, _)| number)
     }
 
-    /// Number of dead letters that a queue has yet to route.
+    /// The dead letters that a queue has yet to route, and those that it has parked.
+    pub fn held_letters(&self, queue: Id) -> impl Iterator<Item = &Stored> {
+        let parked = self.parked_by(queue).map(|(_, it)| &it.stored);
+        self.letters_of(queue).map(|(_, it)| &it.stored).chain(parked)
+    }
+
+    /// Number of [`Self::held_letters`].
     pub fn waiting_dead_letters(&self, queue: Id) -> u64 {
-        self.letters_of(queue).count() as u64
+        self.held_letters(queue).count() as u64
     }
 
     /// Whether a queue has dead letters to route, or may have expired messages that are yet to become such.
     pub(super) fn has_dead_letters_left(&self, id: Id) -> bool {
         let of = &self.destinations[&id];
         let expires_at = of.oldest().zip(of.queue.settings.ttl_ms).map(|((_, since), ttl_ms)| later(since, ttl_ms));
-        of.has_dead_letter_exchange()
-            && (self.first_letter(id).is_some()
-                || expires_at.is_some_and(|at| at <= self.now.elapsed)
-                || self.entry.work.reports.stopped.iter().any(|it| (it.step, it.work) == (0, Work::Expiry)))
+        self.parked_by(id).next().is_some()
+            || of.has_dead_letter_exchange()
+                && (self.first_letter(id).is_some()
+                    || expires_at.is_some_and(|at| at <= self.now.elapsed)
+                    || self.entry.work.reports.stopped.iter().any(|it| (it.step, it.work) == (0, Work::Expiry)))
     }
 
     /// A job that fails in a queue that routes its dead letters has failed permanently, whatever becomes of its copies.
@@ -130,86 +151,139 @@ impl Model {
         self.entry.to_review.insert(id);
     }
 
+    /// Whether a queue's dead letters wait until a permission or the owners of their route change.
+    fn is_rerouting_suspended(&self, of: &Destination) -> bool {
+        !self.follows_release_0_3() && of.has_dead_letter_exchange() && !self.may_route(of, &[])
+    }
+
     /// When a queue next tries to route a dead letter.
-    pub(in crate::rules) fn next_rerouting(&self, of: &Destination) -> Option<Time> {
-        self.first_letter(of.id)?;
+    fn next_routing(&self, of: &Destination) -> Option<Time> {
+        self.first_letter(of.id).filter(|_| !self.is_rerouting_suspended(of))?;
         of.queue.letter_blocked.map(|(_, until)| until).max(Some(self.now.elapsed))
     }
 
+    /// When a queue next routes a dead letter, or takes one that is parked.
+    pub(in crate::rules) fn next_rerouting(&self, of: &Destination) -> Option<Time> {
+        self.next_routing(of).into_iter().chain(self.next_unparking(of.id)).min()
+    }
+
+    /// No dead letter that could move waits for more than a second, whatever has ended its wait.
+    pub(in crate::rules) fn wake_for_letters(&mut self) {
+        if self.follows_release_0_3() || (self.dead_letters.is_empty() && self.parked_letters.is_empty()) {
+            return;
+        }
+        let soon = later(self.now.elapsed, limits::DEAD_LETTER_RETRY_MS.1);
+        for id in self.destinations.keys_where(|it| it.queue.review_at.is_none_or(|at| at > soon)) {
+            let of = &self.destinations[&id];
+            self.destinations[&id].queue.review_at =
+                self.next_rerouting(of).into_iter().chain(of.queue.review_at).min();
+        }
+    }
+
     pub(in crate::rules) fn reroute_due(&mut self) {
-        let is_due = |of: &Destination| {
-            self.entry.to_review.contains(&of.id) && self.next_rerouting(of) == Some(self.now.elapsed)
-        };
+        let now = Some(self.now.elapsed);
+        let is_due = |of: &Destination| self.entry.to_review.contains(&of.id) && self.next_rerouting(of) == now;
         for id in self.destinations.keys_where(is_due) {
-            self.reroute(id);
+            let routes = self.next_routing(&self.destinations[&id]) == now;
+            self.unpark(id);
+            if routes {
+                self.reroute(id);
+            }
         }
     }
 
     /// A dead letter that cannot be routed is tried again after as long as it has been blocked, within bounds.
     pub(in crate::rules) fn reroute(&mut self, id: Id) {
         while let Some(number) = self.first_letter(id)
+            && !self.is_rerouting_suspended(&self.destinations[&id])
             && self.reaches_in(Work::Rerouting, id, number)
         {
             let now = self.now.elapsed;
             let place = (self.log_of(id), number);
             let (since, _) = self.destinations[&id].queue.letter_blocked.take().unwrap_or((now, now));
             let letter = self.dead_letters[&place].clone();
-            let route = self.destinations[&id].route_of(&letter);
-            let Some(targets) = route.as_ref().map_or(Some(Vec::new()), |it| self.admit_letter(id, &letter.stored, it))
-            else {
+            let route = self.destinations[&id].route_of(&letter, !self.follows_release_0_3());
+            let mut stored = letter.stored;
+            stored.history.rerouted = route.clone().map(Box::new);
+            let Some(copies) = route.map_or(Some(Vec::new()), |it| self.admit_letter(id, &stored, &it)) else {
                 let (least, most) = limits::DEAD_LETTER_RETRY_MS;
+                let most = if self.follows_release_0_3() { most } else { limits::DEAD_LETTER_BACKOFF_MS_MAX };
                 let until = later(now, (now.0 - since.0).clamp(least, most));
                 self.destinations[&id].queue.letter_blocked = Some((since, until));
                 return;
             };
             self.dead_letters.take(&place);
-            let mut copy = Stored { entered_at: now, failed_in: self.applied, ..letter.stored };
-            copy.history.rerouted = route.map(Box::new);
-            for (target, admission) in targets {
-                self.free_capacity(target, Load::of(&copy.message));
-                self.append(target, copy.clone(), Arrival::Rerouted);
-                if admission == Admission::DeadLetter {
-                    self.refuse_last(target);
+            let mut entering = Vec::new();
+            for (target, copy) in copies {
+                match copy {
+                    Copy::Entered(load, admission) => entering.push((target, load, admission)),
+                    Copy::Parked(parked) => self.parked_letters.put((place.0, self.log_of(target), number), *parked),
+                    Copy::Skipped => self.skip(target, &stored.message),
                 }
+            }
+            for (target, load, admission) in entering {
+                self.enter(target, stored.clone(), load, admission);
             }
         }
     }
 
-    /// Counts a dead letter at its exchange and returns its targets, unless it must wait.
-    fn admit_letter(&mut self, id: Id, stored: &Stored, route: &Rerouted) -> Option<Vec<(Id, Admission)>> {
+    /// Counts a dead letter at its exchange and decides on its copies, unless it must wait as a whole.
+    fn admit_letter(&mut self, id: Id, stored: &Stored, route: &Rerouted) -> Option<Vec<(Id, Copy)>> {
         let origin = &self.destinations[&id];
+        let namespace = origin.namespace;
         let content = &stored.message.content;
-        let load = Load::of(&stored.message);
+        let cost = stored.message.cost();
         let mut keys = if route.has_copies { Envelope::of(content).copy_keys } else { Vec::new() };
         keys.insert(0, &route.routing_key);
-        let Some(matched) = self.match_exchange(origin.namespace, &route.exchange, &keys, content) else {
-            return Some(Vec::new());
-        };
-        self.may_route(origin.queue.amqp.as_ref()?, &route.exchange, &matched).then_some(())?;
-        let mut budget = self.budget(origin.namespace, None);
-        let mut targets = Vec::new();
-        for to in matched.iter().map(|id| &self.destinations[id]).filter(|to| may_enter(route, &to.name)) {
-            let is_at_quota = match route.deaths.iter().any(|death| death.queue == to.name) {
-                true if stored.lacks_dependencies => continue,
-                // Otherwise the dead letters of two queues in a loop could wait for each other.
-                true => {
-                    let pending = to.messages.values().fold(load, |sum, it| sum + Load::of(&it.message));
-                    self.is_at_quota(to.id, load) && !pending.fits(self.limit(to.id))
-                }
-                false => self.is_at_quota(to.id, load),
-            };
-            let admission = self.admission_if(to.id, &stored.message, is_at_quota);
-            let has_share = budget.as_mut().is_none_or(|budget| {
-                budget.admits_move(self, &origin.account, to.id, load.bytes)
-                    && (targets.is_empty() || budget.claim_with_reserve(self, &to.account, load.bytes))
-            });
-            if !has_share || matches!(admission, Admission::Refuse | Admission::Full) {
-                return None;
+        let sender = stored.message.origin.as_ref().map(|it| &it.sender);
+        let routed = Routed { namespace, entry: Entry::DeadLettered, keys: &keys, content, sender };
+        let Some(matched) = self.match_exchange(&route.exchange, routed) else { return Some(Vec::new()) };
+        let is_named = route.exchange.is_empty();
+        let parks = !self.follows_release_0_3();
+        (parks || self.may_route(origin, &Vec::from_iter(matched.queues.keys().copied().filter(|_| is_named))))
+            .then_some(())?;
+        let mut budget = self.budget(namespace, None);
+        let mut copies: Vec<(Id, Copy)> = Vec::new();
+        for (&target, &policy) in &matched.queues {
+            let to = &self.destinations[&target];
+            let returns = route.deaths.iter().any(|death| death.queue == to.name);
+            if !may_enter(route, &to.name) || (returns && stored.lacks_dependencies) {
+                continue;
             }
-            targets.push((to.id, admission));
+            // The first copy takes the place of the dead letter.
+            let is_first = copies.iter().all(|(_, it)| matches!(it, Copy::Skipped));
+            let admits_move = budget.as_ref().is_none_or(|it| it.admits_move(self, &origin.account, target, cost));
+            let mut claim =
+                |owner| is_first || budget.as_mut().is_none_or(|it| it.claim_with_reserve(self, owner, cost));
+            let letter = ParkedLetter { stored: stored.clone(), returns, is_named, routed_in: self.applied };
+            let parked = copies.iter().filter(|(_, it)| matches!(it, Copy::Parked(_))).count() as u64;
+            let copy = if !parks {
+                let load = Load::of(&stored.message);
+                let admission = self.letter_admission(target, load, payload_bytes(&stored.message), returns);
+                let enters =
+                    matches!(admission, Admission::Accept | Admission::DeadLetter) && admits_move && claim(&to.account);
+                enters.then_some(Copy::Entered(load, admission))?
+            } else if policy.is_none()
+                || (is_named && *to.name != *route.routing_key && !self.may_route(origin, &[target]))
+            {
+                Copy::Skipped
+            } else if self.lanes_of(id).iter().all(|(other, _)| *other != target)
+                && let Passage::Open(load, admission) = self.passage(id, target, &letter)
+                && admits_move
+                && claim(&to.account)
+            {
+                Copy::Entered(load, admission)
+            } else if (policy == Some(WhenFull::Reject) || self.has_spare_quota(id, parked + 1, cost))
+                && claim(&origin.account)
+            {
+                Copy::Parked(Box::new(letter))
+            } else {
+                (policy != Some(WhenFull::Reject)).then_some(Copy::Skipped)?
+            };
+            copies.push((target, copy));
         }
-        self.count_routed(origin.namespace, &route.exchange, matched.is_empty());
-        Some(targets)
+        self.count_routed(namespace, &route.exchange, matched.queues.values().all(Option::is_none));
+        Some(copies)
     }
 
     /// Discards the dead letters that a deleted queue could not route.

@@ -5,15 +5,12 @@ use restante_proto::routing::{
     Binding, BindingTarget, ConnectionId, ExchangeDeclaration, ExchangeKind, RESERVED_PREFIX, RoutingChange,
     RoutingError, RoutingOutcome,
 };
-use restante_proto::security::auth::Actor;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, RequestId, limits};
 
 use crate::holdings::binding_cost;
+use crate::rules::cluster::owners::OWNERS_MAX;
 use crate::state::{ensure, malformed};
-use crate::{Applied, Model, Owner, StoredBinding, StoredExchange};
-
-/// Maximum number of copies of a binding, and of the further declarers of an exchange or a queue.
-const OWNERS_MAX: usize = 8;
+use crate::{Applied, Model, StoredBinding, StoredExchange};
 
 impl Model {
     pub(in crate::rules) fn change_routing(
@@ -48,7 +45,7 @@ impl Model {
         if let Some(first) = self.exchange(call.namespace(), &name) {
             first.check_equivalent(&declaration)?;
             if let (Some(_), Some((id, it))) = (first.alternate, self.stored_exchange(call.namespace(), &name)) {
-                let declarers = self.add_declarer(&it.owner, &it.declarers, &call.actor);
+                let declarers = self.add_co_owner(&it.owner, &it.declarers, &call.actor);
                 self.exchanges[&id].declarers = declarers;
             }
             return Ok(true);
@@ -58,17 +55,6 @@ impl Model {
         self.check_storage(call, limits::OBJECT_COST_BYTES)?;
         self.exchanges.put(call.id, StoredExchange { owner: call.owner(), declarers: Vec::new(), name, declaration });
         Ok(false)
-    }
-
-    /// The further declarers of an object after `actor` has declared it. One too many replaces the latest.
-    pub(super) fn add_declarer(&self, owner: &Owner, declarers: &[Actor], actor: &Actor) -> Vec<Actor> {
-        let mut all = declarers.to_vec();
-        if Owner::of(actor) != *owner && !all.contains(actor) {
-            all.retain(|it| self.is_current(it) && Owner::of(it) != Owner::of(actor));
-            all.truncate(OWNERS_MAX - 1);
-            all.push(actor.clone());
-        }
-        all
     }
 
     fn delete_exchange(&mut self, namespace: NamespaceId, name: &str, if_unused: bool) -> Result<bool, ErrorCode> {
@@ -91,6 +77,10 @@ impl Model {
         if source.kind == ExchangeKind::Headers {
             HeaderMatch::of(&binding.arguments)?;
         }
+        let always_waits = self.follows_release_0_3();
+        if !always_waits {
+            binding.when_full()?;
+        }
         let copies = self.copies_of_binding(namespace, &binding);
         if copies.iter().all(|id| self.bindings[id].owner != call.owner()) {
             self.check_storage(call, binding_cost(&binding))?;
@@ -101,7 +91,13 @@ impl Model {
             }
             self.bindings.put(
                 call.id,
-                StoredBinding { owner: call.owner(), binding, deleted_source: None, deleted_target: None },
+                StoredBinding {
+                    owner: call.owner(),
+                    binding,
+                    deleted_source: None,
+                    deleted_target: None,
+                    always_waits,
+                },
             );
         }
         Ok(!copies.is_empty())

@@ -155,6 +155,11 @@ impl Model {
                 let id = self.existing_namespace(&namespace)?;
                 self.namespaces[&id] = self.namespaces[&id].clone().with_quotas(quotas)?;
             }
+            SetTopicCrossing { namespace, enabled } => {
+                let id = self.existing_namespace(&namespace)?;
+                self.namespaces[&id].crosses_topics = enabled;
+            }
+            HandOver { from, to, objects } => return self.hand_over(id, &from, &to, &objects),
             DeleteNamespace { namespace, with_contents } => {
                 return self.delete_namespace(self.existing_namespace(&namespace)?, with_contents);
             }
@@ -262,6 +267,7 @@ impl Model {
         check_new(self.namespace_id(&name).is_some(), AccessKind::Namespace, &name)?;
         let mut namespace = Namespace::new(name).with_quotas(quotas)?;
         namespace.deleted_users.floor = self.deleted_namespaces.latest(&namespace.name);
+        namespace.crosses_topics = !self.follows_release_0_3();
         self.last_namespace.0 += 1;
         self.namespaces.put(self.last_namespace, namespace);
         Ok(())

@@ -8,7 +8,7 @@ use restante_proto::{ErrorCode, ExceededQuota, Id, NamespaceId};
 
 use crate::event::{Applied, Ending, SessionEvent};
 use crate::holdings::{Budget, three_quarters};
-use crate::state::{Binding, Model, Owner, RequestKey, Role, Work, ensure, invalid};
+use crate::state::{Binding, Model, Owner, RequestKey, Role, StoredSchedule, Subscribed, Work, ensure, invalid};
 
 impl Budget {
     /// The namespace's own limit, if it is reached. Unlike a share, the last command may overshoot it.
@@ -215,6 +215,7 @@ impl Model {
         (deleted, false)
     }
 
+    /// An object that has further owners passes to the next of them instead.
     fn delete_object(&mut self, owner: &Owner, kind: Resource, StoredObject { key, name, detail, .. }: StoredObject) {
         let id = self.id_base.apply(Id(key.0));
         let name = detail.unwrap_or(name);
@@ -231,11 +232,29 @@ impl Model {
             Resource::Subscriptions if self.bindings.contains_key(&Id(key.0 / 2)) => self.remove_binding(Id(key.0 / 2)),
             Resource::Subscriptions => {
                 let binding = if key.0 % 2 == 1 { Binding::Topic } else { Binding::Filter };
-                self.destinations[&self.id_base.apply(Id(key.0 / 2))].subscriptions.take(&(name, binding));
+                let id = self.id_base.apply(Id(key.0 / 2));
+                let key = (name, binding);
+                let old = self.destinations[&id].subscriptions.take(&key).expect("the subscription exists");
+                if let Some((by, co_owners)) = self.next_owners(&old.co_owners) {
+                    self.destinations[&id].subscriptions.put(key, Subscribed { by, co_owners, ..old });
+                }
+            }
+            Resource::DeadLetterRoutes
+                if let Some((first, others)) = self.next_owners(&self.destinations[&id].route_co_owners.clone()) =>
+            {
+                self.destinations[&id].routed_by = Some(first);
+                self.destinations[&id].route_co_owners = others;
+            }
+            Resource::Schedules
+                if let Some(old) = self.schedules.get(&Id(key.0)).cloned()
+                    && let Some((owner, co_owners)) = self.next_owners(&old.co_owners) =>
+            {
+                self.schedules.put(Id(key.0), StoredSchedule { owner, co_owners, ..old });
             }
             Resource::DeadLetterRoutes => {
                 let of = &mut self.destinations[&id];
                 of.routed_by = None;
+                of.route_co_owners.clear();
                 of.inbox.retry.dead_letter_queue = None;
                 of.queue.settings.retry.dead_letter_queue = None;
                 // The next declaration sets the route again.

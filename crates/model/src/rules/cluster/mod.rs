@@ -2,5 +2,6 @@
 
 mod access;
 mod accounts;
+pub(crate) mod owners;
 mod restore;
 mod servers;

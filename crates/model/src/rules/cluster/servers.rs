@@ -1,6 +1,7 @@
 //! The cluster's members and its feature level.
 
 use restante_proto::request::operation::MembershipChange;
+use restante_proto::security::auth::KeyFingerprint;
 use restante_proto::wire::peer::InitialSettings;
 use restante_proto::{ErrorCode, FeatureLevel, Name, ReplicaId, RequestId, limits};
 
@@ -24,6 +25,7 @@ impl Model {
                 self.quotas = quotas;
                 self.feature_level = feature_level;
                 self.servers.max_voters = max_voters;
+                self.namespaces[&restante_proto::NamespaceId::DEFAULT].crosses_topics = !self.follows_release_0_3();
             }
             let level = settings.unwrap_or_default().feature_level;
             for (id, name, address) in members {
@@ -53,6 +55,23 @@ impl Servers {
         for name in self.members.keys_where(|server| server.replica_id == Some(replica_id)) {
             self.members[&name].zone.clone_from(&zone);
         }
+    }
+
+    pub(in crate::rules) fn declare_key(&mut self, replica_id: ReplicaId, key: KeyFingerprint) {
+        for name in self.members.keys_where(|server| server.replica_id == Some(replica_id)) {
+            let earlier = self.keys.get(&name).into_iter().flatten().copied().filter(|it| *it != key);
+            let mut keys = Vec::from_iter(earlier.chain([key]));
+            if keys.len() > limits::SERVER_KEYS_MAX {
+                keys.remove(0);
+            }
+            self.keys.put(name, keys);
+        }
+    }
+
+    /// Whether only removed servers have declared `key`.
+    pub fn is_removed_key(&self, key: KeyFingerprint) -> bool {
+        let users = self.keys.keys_where(|keys| keys.contains(&key));
+        !users.is_empty() && !users.iter().any(|name| self.members.contains_key(name))
     }
 
     /// Gives a new disk a replica id and retires its predecessor. A member that announces itself keeps its id.

@@ -218,7 +218,7 @@ impl Model {
             change_retry(&mut policy, change, |queue| self.queue(namespace, queue).is_ok())?;
         }
         let old = std::mem::replace(&mut self.destinations[&id].inbox.retry, policy);
-        self.record_route(call, id, &changes);
+        self.record_route(call, id, old.dead_letter_queue.clone(), &changes);
         self.apply_retry_policy(id, &old);
         Ok(())
     }

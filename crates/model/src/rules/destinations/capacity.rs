@@ -82,7 +82,7 @@ impl Model {
     /// The capacity that is reserved for delayed messages, waiting dead letters and delivery receipts.
     fn reserved(&self, id: Id) -> Load {
         let receipts = Load::receipts(self.destinations[&id].inbox.receipt_slots);
-        let waiting = self.scheduled_for(id).map(|it| &it.stored).chain(self.letters_of(id).map(|(_, it)| &it.stored));
+        let waiting = self.scheduled_for(id).map(|it| &it.stored).chain(self.held_letters(id));
         waiting.fold(receipts, |sum, stored| sum + Load::of(&stored.message))
     }
 

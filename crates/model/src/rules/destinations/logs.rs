@@ -44,6 +44,7 @@ impl Destination {
             namespace: account.namespace,
             account,
             routed_by: None,
+            route_co_owners: Vec::new(),
             role,
             name,
             messages,
@@ -79,6 +80,7 @@ impl Model {
             self.remove(id, *offset, Removal::Deleted);
         }
         self.destinations.take(&id);
+        self.discard_parked(id);
         if deleted.role == Role::Queue {
             self.orphan_bindings_to(
                 deleted.namespace,

@@ -24,6 +24,9 @@ macro_rules! valid {
     (Rate, $value:expr) => {
         $value.map(valid_rate).transpose()?
     };
+    (Task, $value:expr) => {
+        $value.map(|task| Name::new(&task).or(Err(invalid("the default task is not a name")))).transpose()?
+    };
     (Delay, $value:expr) => {
         $value
     };
@@ -102,7 +105,7 @@ impl Model {
         let settings = self.changed_settings(namespace, name, self.initial_settings(), changes.clone())?;
         self.check_storage(call, limits::DESTINATION_COST_BYTES)?;
         self.create(self.new_id(call), call.owner(), Role::Queue, name.clone()).queue.settings = settings;
-        self.record_route(call, self.new_id(call), changes.iter().filter_map(QueueSetting::as_retry));
+        self.record_route(call, self.new_id(call), None, changes.iter().filter_map(QueueSetting::as_retry));
         let id = self.new_id(call);
         self.destinations[&id].queue.declared = changes;
         Ok(Outcome::Created)
@@ -116,6 +119,11 @@ impl Model {
         mut changes: Vec<QueueSetting>,
     ) -> Result<(), ErrorCode> {
         let declared = self.destinations[&id].queue.declared.clone();
+        let route = self.destinations[&id].retry().dead_letter_queue.clone();
+        let repeated = QueueSetting::Retry(RetrySetting::DeadLetterQueue(route.clone()));
+        if !self.follows_release_0_3() && changes.contains(&repeated) && declared.contains(&repeated) {
+            self.record_route(call, id, route, repeated.as_retry());
+        }
         changes.retain(|change| !declared.contains(change));
         if !changes.is_empty() {
             self.update_queue(call, id, changes.clone())?;
@@ -134,7 +142,12 @@ impl Model {
         let old = queue.settings.clone();
         self.destinations[&id].queue.settings =
             self.changed_settings(*namespace, name, queue.settings.clone(), changes.clone())?;
-        self.record_route(call, id, changes.iter().filter_map(QueueSetting::as_retry));
+        self.record_route(
+            call,
+            id,
+            old.retry.dead_letter_queue.clone(),
+            changes.iter().filter_map(QueueSetting::as_retry),
+        );
         if changes.contains(&QueueSetting::Paused(false)) {
             self.destinations[&id].queue.paused_until = Time(0);
         }
@@ -143,16 +156,24 @@ impl Model {
         Ok(())
     }
 
-    /// The user who chooses a dead-letter queue owns the route to it.
+    /// The user who chooses a dead-letter queue owns the route to it. One who repeats the `previous` choice becomes one more owner.
     pub(in crate::rules) fn record_route<'a>(
         &mut self,
         call: &Applied,
         id: Id,
+        previous: Option<Name>,
         changes: impl IntoIterator<Item = &'a RetrySetting>,
     ) {
         if changes.into_iter().any(|change| matches!(change, RetrySetting::DeadLetterQueue(_))) {
-            let of = &mut self.destinations[&id];
-            of.routed_by = of.retry().dead_letter_queue.as_ref().map(|_| call.owner());
+            let of = &self.destinations[&id];
+            let chosen = &of.retry().dead_letter_queue;
+            let is_repeated = *chosen == previous && !self.follows_release_0_3();
+            let (first, others) = match of.routed_by.clone().filter(|_| is_repeated) {
+                Some(first) => (Some(first.clone()), self.add_co_owner(&first, &of.route_co_owners, &call.actor)),
+                None => (chosen.as_ref().map(|_| call.owner()), Vec::new()),
+            };
+            self.destinations[&id].routed_by = first;
+            self.destinations[&id].route_co_owners = others;
         }
     }
 

@@ -97,7 +97,7 @@ impl Model {
         Ok(self.resolve(namespace, address)?.id)
     }
 
-    /// Subscribing to a topic by name creates it.
+    /// Subscribing to a topic by name creates it. A user who repeats a subscription becomes one more of its owners.
     pub(in crate::rules) fn subscribe(
         &mut self,
         call: &Applied,
@@ -115,9 +115,15 @@ impl Model {
         if is_topic(&filter) {
             self.ensure_topic(call, &filter)?;
         }
-        self.destinations[&id]
+        let first = self.destinations[&id]
             .subscriptions
-            .put(key, Subscribed { when_full, by: call.owner(), is_of_session: false, is_at_most_once: false });
+            .get(&key)
+            .filter(|it| !it.is_of_session && !self.follows_release_0_3());
+        let (by, co_owners) = first.map_or((call.owner(), Vec::new()), |it| {
+            (it.by.clone(), self.add_co_owner(&it.by, &it.co_owners, &call.actor))
+        });
+        let subscribed = Subscribed { when_full, by, co_owners, is_of_session: false, is_at_most_once: false };
+        self.destinations[&id].subscriptions.put(key, subscribed);
         Ok(())
     }
 

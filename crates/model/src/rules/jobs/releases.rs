@@ -217,7 +217,8 @@ impl Model {
             if holder.is_some_and(|it| own.is_foreign(it)) {
                 return ensure(is_repeated, invalid("another application declares it")).map(|()| Outcome::Done);
             }
-            if !is_repeated || old.schedule == schedule {
+            let is_same = old.schedule == schedule;
+            if (is_same && !old.sends_for(&own.owner)) || (!is_same && (!is_repeated || self.is_edit_orphaned(old))) {
                 self.replace_schedule(call, *id, schedule.clone())?;
             }
             if old.status.omitted_by.is_some() {
@@ -246,7 +247,7 @@ impl Model {
         let more = omitted.len() >= limits::OMITTED_PER_STEP_MAX;
         for id in omitted.into_iter().take(limits::OMITTED_PER_STEP_MAX) {
             let stored = &mut self.schedules[&id];
-            let replaced = stored.claim.take().filter(|(_, it)| *it != stored.schedule || stored.owner != own.owner);
+            let replaced = stored.claim.take().filter(|(_, it)| *it != stored.schedule || !stored.is_owner(&own.owner));
             stored.claim = replaced.map(|(_, declared)| (release, declared));
             if stored.claim.is_none() && !stored.status.paused {
                 self.pause_schedule(id, true);

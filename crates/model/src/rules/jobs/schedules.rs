@@ -26,7 +26,29 @@ impl StoredSchedule {
     }
 }
 
+impl StoredSchedule {
+    pub(super) fn is_owner(&self, user: &Owner) -> bool {
+        self.owner == *user || self.co_owners.iter().any(|it| Owner::of(it) == *user)
+    }
+
+    /// Whether it may send with the permissions of `user`.
+    pub(super) fn sends_for(&self, user: &Owner) -> bool {
+        self.editors.iter().any(|it| Owner::of(it) == *user) || (self.editors.is_empty() && self.is_owner(user))
+    }
+}
+
 impl Model {
+    /// The first user for whom a schedule may send.
+    pub fn sender_of_schedule<'a>(&'a self, stored: &'a StoredSchedule) -> Option<&'a Actor> {
+        let actors = self.acting_for((&stored.owner, &stored.co_owners, &stored.editors));
+        actors.into_iter().find(|actor| self.meets(actor, &to_send(&stored.schedule.to)))
+    }
+
+    /// Whether a schedule has an edit that it may send for none of its editors.
+    pub(super) fn is_edit_orphaned(&self, stored: &StoredSchedule) -> bool {
+        !stored.editors.is_empty() && self.sender_of_schedule(stored).is_none()
+    }
+
     /// Looks up a schedule by name, and returns it with its id.
     pub fn find_schedule(&self, namespace: NamespaceId, name: &str) -> Option<(Id, &StoredSchedule)> {
         let found = self.schedules.iter().find(|(_, it)| it.owner.namespace == namespace && *it.name == *name);
@@ -35,7 +57,7 @@ impl Model {
 
     /// Whether the actor may change a schedule and read its message: as its owner, or by `manage` on its destination.
     pub fn may_change_schedule(&self, actor: &Actor, stored: &StoredSchedule) -> bool {
-        stored.owner == Owner::of(actor) || self.meets(actor, &on_address(Action::Manage, &stored.schedule.to))
+        stored.is_owner(&Owner::of(actor)) || self.meets(actor, &on_address(Action::Manage, &stored.schedule.to))
     }
 
     /// Whether a schedule of the actor's namespace exists for the actor.
@@ -53,8 +75,8 @@ impl Model {
         ensure(self.may_change_schedule(actor, stored), ErrorCode::NotOwner).map(|()| id)
     }
 
-    /// A replaced schedule passes to the caller. It stays paused, and keeps its place unless its timing changes. If its
-    /// creator repeats a declaration, nothing changes.
+    /// The caller becomes an owner of a replaced schedule. It stays paused, and keeps its place unless its timing changes. If its
+    /// creator repeats a declaration, an edit stays for as long as it can be sent.
     pub(in crate::rules) fn put_schedule(
         &mut self,
         call: &Applied,
@@ -75,6 +97,8 @@ impl Model {
                 StoredSchedule {
                     name,
                     owner,
+                    co_owners: Vec::new(),
+                    editors: Vec::new(),
                     creator: declared,
                     claim: None,
                     last_occurrence: None,
@@ -86,12 +110,13 @@ impl Model {
             );
             return Ok(Outcome::Created);
         };
-        if old.creator == declared {
+        let is_adoption = old.schedule == schedule && !self.follows_release_0_3();
+        if old.creator == declared && !is_adoption && !self.is_edit_orphaned(old) {
             return Ok(Outcome::Done);
         }
         ensure(old.creator.0 == owner || self.may_change_schedule(&call.actor, old), ErrorCode::NotOwner)?;
         let is_creator = old.creator.0 == owner;
-        if self.replace_schedule(call, id, schedule)? && is_creator {
+        if self.replace_schedule(call, id, schedule)? && is_creator && !is_adoption {
             self.schedules[&id].creator = declared;
         }
         Ok(Outcome::Done)
@@ -105,12 +130,19 @@ impl Model {
         Ok(())
     }
 
-    /// Returns whether the owner or the definition has changed.
+    /// Returns whether the owners or the definition have changed.
     pub(super) fn replace_schedule(&mut self, call: &Applied, id: Id, schedule: Schedule) -> Result<bool, ErrorCode> {
         let old = &self.schedules[&id];
-        let owner = call.owner();
+        let owner = if self.follows_release_0_3() { call.owner() } else { old.owner.clone() };
+        let co_owners = self.add_co_owner(&owner, &old.co_owners, &call.actor);
+        let Schedule { timing, missed, missed_after_ms, overlap, .. } = schedule.clone();
+        let editors = match schedule == (Schedule { timing, missed, missed_after_ms, overlap, ..old.schedule.clone() })
+        {
+            true => self.add_editor(&old.editors, &call.actor),
+            false => Vec::from_iter((!co_owners.is_empty()).then(|| call.actor.clone())),
+        };
         let bytes = schedule_bytes(&schedule);
-        if (&old.owner, &old.schedule) == (&owner, &schedule) {
+        if (&old.owner, &old.co_owners, &old.editors, &old.schedule) == (&owner, &co_owners, &editors, &schedule) {
             return Ok(false);
         }
         let charged = if old.owner == owner { schedule_bytes(&old.schedule) } else { 0 };
@@ -122,6 +154,8 @@ impl Model {
             stored.skip_to(self.now.utc);
         }
         stored.owner = owner;
+        stored.co_owners = co_owners;
+        stored.editors = editors;
         stored.schedule = schedule;
         stored.revise();
         Ok(true)
@@ -202,11 +236,12 @@ impl Model {
                 .is_ok_and(|queue| jobs.any(|job| queue.copy_of(job).is_some()))
     }
 
-    /// The message comes from the owner's anonymous sender, with the schedule as its producer.
+    /// The message comes from an owner's anonymous sender, with the schedule as its producer.
     fn send_occurrence(&mut self, id: Id, message: MessageId, at: Timestamp) -> Result<(), SendRejection> {
-        let StoredSchedule { name, owner, schedule, status, .. } = self.schedules[&id].clone();
-        let may_send = self.standing_actor(&owner).is_some_and(|actor| self.meets(actor, &to_send(&schedule.to)));
-        ensure(may_send, SendRejection::PermissionDenied)?;
+        let StoredSchedule { name, schedule, status, .. } = self.schedules[&id].clone();
+        let actor = self.sender_of_schedule(&self.schedules[&id]).ok_or(SendRejection::PermissionDenied)?.clone();
+        let owner = Owner::of(&actor);
+        self.open_account(&actor);
         let sender = self.ensure_anonymous(owner.clone());
         let sequence = Sequence(status.sent + 1);
         let content = schedule.content_at(&name, at);

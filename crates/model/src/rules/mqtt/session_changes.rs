@@ -174,6 +174,7 @@ impl Model {
             let subscribed = Subscribed {
                 when_full: if rejects { WhenFull::Reject } else { WhenFull::Skip },
                 by: by.clone(),
+                co_owners: Vec::new(),
                 is_of_session: true,
                 is_at_most_once: feeding.iter().all(|it| it.is_at_most_once)
                     && of_group.is_none_or(|it| it.is_at_most_once),

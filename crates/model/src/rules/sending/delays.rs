@@ -213,7 +213,7 @@ impl Model {
         let (None, Some(sender)) = (destination, owner) else {
             return Some(Route::default());
         };
-        let mut route = self.fan_out(*namespace, &stored.message, |id| self.is_full(id, load));
+        let mut route = self.fan_out(*namespace, &stored.message, |_| Some(load));
         let Some(mut budget) = self.budget(*namespace, None) else { return Some(route) };
         for id in route.recipients.clone() {
             // The first copy takes the place of the scheduled message.

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use restante_proto::messaging::internal::{ANONYMOUS, is_internal_request_id};
+use restante_proto::messaging::session::may_close_connection;
 use restante_proto::request::operation::Outcome;
 use restante_proto::wire::client::SendFailure;
 use restante_proto::{
@@ -24,6 +25,13 @@ impl Numbering {
     pub fn nth(self, index: u64) -> Self {
         let confirmed = if index == 0 { self.confirmed } else { Sequence(0) };
         Self { sequence: Sequence(self.sequence.0.saturating_add(index)), confirmed, ..self }
+    }
+}
+
+impl Producer {
+    /// A session stores nothing until it has confirmed a rejection, and so has shown that its connection goes on.
+    fn is_held(&self) -> bool {
+        self.held_behind > self.confirmed
     }
 }
 
@@ -142,7 +150,7 @@ impl Model {
         &mut self,
         call: &Applied,
         numbering: Numbering,
-        fingerprint: Option<Bytes>,
+        (fingerprint, content): (Option<Bytes>, &[u8]),
         fans_out: bool,
         send: impl FnOnce(&mut Self) -> SendAck,
     ) {
@@ -150,6 +158,9 @@ impl Model {
         let (result, is_resend) = match self.earlier_outcome(call, numbering, fingerprint.as_ref()) {
             Err(failure) => (Err(failure), false),
             Ok(Some(ack)) => (Ok(ack), true),
+            Ok(None) if fingerprint.is_some() && self.producers[&producer].is_held() => {
+                (Err(SendFailure::Unavailable(ErrorCode::Busy)), false)
+            }
             Ok(None) if fans_out && !self.admits_fanout((call.namespace(), false), sequence.0) => {
                 (Err(SendFailure::Unavailable(ErrorCode::Busy)), false)
             }
@@ -159,6 +170,13 @@ impl Model {
                     return self.emit(Event::sent(producer, sequence, Err(SendFailure::Blocked(quota)), false));
                 }
                 self.producers[&producer].last = sequence;
+                if let SendOutcome::Rejected(rejection) = ack.outcome
+                    && may_close_connection(rejection, content)
+                    && self.producers[&producer].request_id.is_none()
+                    && !self.follows_release_0_3()
+                {
+                    self.producers[&producer].held_behind = sequence;
+                }
                 self.producers[&producer].sends.put(sequence, SendRecord { fingerprint, ack });
                 (Ok(ack), false)
             }
@@ -212,7 +230,7 @@ impl Model {
         rejection: SendRejection,
     ) {
         for index in 0..count.into() {
-            self.send_once(call, first.nth(index), None, false, |_| rejection.into());
+            self.send_once(call, first.nth(index), (None, &[]), false, |_| rejection.into());
         }
     }
 }

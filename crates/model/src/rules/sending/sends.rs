@@ -14,6 +14,7 @@ use restante_proto::messaging::topic::is_topic;
 use restante_proto::queue::LeaseStatus;
 use restante_proto::request::command::{TRACE_HEADERS, decode_content};
 use restante_proto::request::run::SendGroup;
+use restante_proto::routing::RouteKind;
 use restante_proto::security::auth::Actor;
 use restante_proto::wire::frame;
 use restante_proto::{
@@ -21,6 +22,8 @@ use restante_proto::{
     limits,
 };
 
+use crate::rules::amqp::lengths::{Admission, payload_bytes};
+use crate::rules::amqp::matching::Matched;
 use crate::rules::destinations::capacity::Load;
 use crate::rules::sending::producers::Numbering;
 use crate::state::{ensure, later, valid_name};
@@ -67,11 +70,18 @@ pub(crate) struct Route {
     pub is_overfull: bool,
     /// The subscribers whose policy rejects a publish when they are full.
     pub rejecting: BTreeSet<Id>,
+    /// The recipients that pass their copy on to their dead-letter exchange at once.
+    pub dead_lettering: BTreeSet<Id>,
+    /// Number of the skipped ones that are suspended or offline, for which an AMQP publisher gets no nack.
+    pub excused: usize,
+    /// Whether a route that is not suspended has matched.
+    pub has_matched: bool,
 }
 
 impl Route {
     pub fn skip(&mut self, id: Id) {
         self.recipients.remove(&id);
+        self.dead_lettering.remove(&id);
         self.skipped.push(id);
     }
 }
@@ -107,7 +117,7 @@ impl Model {
                     if is_alone { alone } else { Message { run: ids.clone(), ..alone } }
                 };
                 self.deduplicate(call, (id, numbering), (&group.to, options), &content, |model| {
-                    model.send(message(model), &group.to, options)
+                    model.send(&call.actor, message(model), &group.to, options)
                 });
                 position += 1;
             }
@@ -127,7 +137,7 @@ impl Model {
             Target::Job(job) => {
                 model.send_job(&call.actor, model.compose(call.id, numbering, content.clone()), job, options)
             }
-            _ => model.send(model.compose(call.id, numbering, content.clone()), to, options),
+            _ => model.send(&call.actor, model.compose(call.id, numbering, content.clone()), to, options),
         });
     }
 
@@ -145,7 +155,7 @@ impl Model {
             Target::Job(job) => !job.depends_on().is_empty(),
             _ => !matches!(to, Target::Client(_) | Target::Queue(_)),
         };
-        self.send_once(call, numbering, fingerprint.clone(), fans_out, |model| {
+        self.send_once(call, numbering, (fingerprint.clone(), content), fans_out, |model| {
             let send = |model: &mut Self| send(model).map(|outcome| SendAck::new(outcome, id));
             let result = model.once_per_key(numbering.producer, to, options.idempotency_key, fingerprint, send);
             result.unwrap_or_else(SendAck::from)
@@ -303,7 +313,8 @@ impl Model {
             for id in route.recipients.clone() {
                 if let Err(exceeded) = budget.claim_in(self, caller, id, it.stored.message.cost()) {
                     let is_of_user = matches!(exceeded.scope, LimitScope::User | LimitScope::Owner);
-                    ensure(is_of_user && it.is_publish() && !route.rejecting.contains(&id), exceeded)?;
+                    let is_routed = it.is_publish() || matches!(it.to, Target::Exchange(_));
+                    ensure(is_of_user && is_routed && !route.rejecting.contains(&id), exceeded)?;
                     route.skip(id);
                 }
             }
@@ -346,11 +357,12 @@ impl Model {
         let options = outgoing.options;
 
         ensure(!options.receipt || self.has_capacity(outgoing.sender, Load::receipts(1)), NoCapacityForReceipt)?;
-        let is_full = |id: Id| {
+        let load = |id: Id| {
             let earlier = earlier.iter().filter(|(_, route)| route.recipients.contains(&id));
             let load = earlier.fold(outgoing.load(id), |sum, (result, _)| sum + result.load(id));
-            self.is_full(id, load) && !acked.is_some_and(|(of, freed)| of == id && load.fits(freed))
+            Some(load).filter(|load| !acked.is_some_and(|(of, freed)| of == id && load.fits(freed)))
         };
+        let is_full = |id: Id| load(id).is_some_and(|load| self.is_full(id, load));
         let only =
             |id, full| ensure(!is_full(id), full).map(|()| Route { recipients: [id].into(), ..Route::default() });
         match &outgoing.to {
@@ -369,7 +381,7 @@ impl Model {
                 ensure(unreached == Unreached::default(), Recipients(unreached)).map(|()| route)
             }
             Target::Topic(_) | Target::Broadcast => {
-                let route = self.fan_out(namespace, &outgoing.stored.message, is_full);
+                let route = self.fan_out(namespace, &outgoing.stored.message, load);
                 let is_unheard = route.recipients.is_empty() && route.skipped.is_empty() && route.logs.is_empty();
                 ensure(!(options.mandatory && is_unheard), NoSubscribers)?;
                 ensure(!route.is_overfull, SubscriberFull)?;
@@ -382,26 +394,65 @@ impl Model {
         }
     }
 
-    /// The route of a publish, or of a broadcast if there is no topic. Each subscriber gets at most one copy.
-    pub(super) fn fan_out(&self, namespace: NamespaceId, message: &Message, is_full: impl Fn(Id) -> bool) -> Route {
+    /// The route of a publish, or of a broadcast if there is no topic. For `load`, see [`Self::route_to`].
+    pub(super) fn fan_out(
+        &self,
+        namespace: NamespaceId,
+        message: &Message,
+        load: impl Fn(Id) -> Option<Load>,
+    ) -> Route {
+        let bound = message.topic.as_ref().map(|topic| self.match_topic(namespace, topic, &message.content));
+        self.route_to(
+            namespace,
+            message,
+            &Matched { crossing: Some(WhenFull::Reject), ..bound.unwrap_or_default() },
+            load,
+        )
+    }
+
+    /// The route to the queues that an exchange has `matched`, and if the message crosses to the subscribers and logs of its topic.
+    /// Each target gets at most one copy. `load` is what that takes in a target, or `None` if it replaces a message there.
+    pub(in crate::rules) fn route_to(
+        &self,
+        namespace: NamespaceId,
+        message: &Message,
+        matched: &Matched,
+        load: impl Fn(Id) -> Option<Load>,
+    ) -> Route {
         let retains = |log: &&Destination| message.topic.as_ref().is_some_and(|topic| covers(&log.name, topic));
         let mut logs = Vec::from_iter(self.all(namespace, Role::Topic).filter(retains));
         logs.sort_by_key(|log| (is_topic(&log.name), Reverse(log.id)));
         let mut route = Route { logs: logs.iter().map(|log| log.id).collect(), ..Route::default() };
-        for subscriber @ &Destination { id, .. } in self.destinations.values().filter(|it| it.namespace == namespace) {
-            let policies = self.policies(subscriber, message);
-            // A subscription that no session has made is not subject to the quotas of offline sessions.
-            let is_limited = policies.iter().flatten().all(|(is_limited, _)| *is_limited);
-            let has = |when_full| policies.contains(&Some((is_limited, when_full)));
-            let is_full = || is_full(id) || (is_limited && !self.fits_offline(subscriber, message.cost()));
-            if has(WhenFull::Reject) {
-                route.is_overfull |= is_full();
-                route.rejecting.insert(id);
-                route.recipients.insert(id);
-            } else if has(WhenFull::Skip) && !is_full() {
-                route.recipients.insert(id);
-            } else if !policies.is_empty() {
+        for target @ &Destination { id, .. } in self.destinations.values().filter(|it| it.namespace == namespace) {
+            let subscriptions = matched.crossing.map(|_| self.policies(target, message)).unwrap_or_default();
+            let binding = matched.queues.get(&id);
+            // The strictest policy applies. A subscription that no session has made is not subject to the quotas of offline sessions.
+            let subscribed = subscriptions.iter().flatten().min().zip(matched.crossing);
+            let subscribed =
+                subscribed.map(|(&(is_limited, own), path)| (is_limited, own.max(path), RouteKind::Subscription));
+            let bound = binding.copied().flatten().map(|when_full| (false, when_full, RouteKind::Binding));
+            let Some((is_limited, when_full, kind)) = subscribed.into_iter().chain(bound).min() else {
+                if binding.is_some() || !subscriptions.is_empty() {
+                    route.skipped.push(id);
+                    route.excused += 1;
+                }
+                continue;
+            };
+            let admission = match kind {
+                RouteKind::Subscription if is_limited && !self.fits_offline(target, message.cost()) => Admission::Full,
+                RouteKind::Subscription if load(id).is_some_and(|it| self.is_full(id, it)) => Admission::Full,
+                RouteKind::Subscription => Admission::Accept,
+                _ => self.admission(id, payload_bytes(message), load(id).is_some_and(|it| self.is_at_quota(id, it))),
+            };
+            route.has_matched = true;
+            route.rejecting.extend((when_full == WhenFull::Reject).then_some(id));
+            if admission == Admission::Refuse || (admission, when_full) == (Admission::Full, WhenFull::Skip) {
                 route.skipped.push(id);
+                route.excused += usize::from(is_limited);
+            } else {
+                route.recipients.insert(id);
+                route.is_overfull |= admission == Admission::Full;
+                route.dead_lettering.extend((admission == Admission::DeadLetter).then_some(id));
             }
         }
         route
@@ -411,7 +462,8 @@ impl Model {
     pub fn relay_audience(&self, namespace: NamespaceId, topic: &str) -> Option<BTreeSet<RegistrationId>> {
         let is_retained = self.all(namespace, Role::Topic).any(|log| covers(&log.name, topic));
         let has_will = self.wills.values().any(|it| it.topic.0 == namespace && it.topic.1.as_str() == topic);
-        if is_retained || has_will || self.paused_at.is_some() || self.follows_previous_release() {
+        let is_bound = self.crosses(namespace, topic) && self.has_binding_for(namespace, topic);
+        if is_retained || has_will || is_bound || self.paused_at.is_some() || self.follows_previous_release() {
             return None;
         }
         let mut audience = BTreeSet::new();
@@ -519,6 +571,7 @@ impl Model {
         for id in route.recipients.iter().chain(&route.logs) {
             offset = self.append(*id, stored.clone(), cause);
         }
+        route.dead_lettering.iter().for_each(|id| self.refuse_last(*id));
         self.complete_receipt(stored.message.id);
         offset
     }

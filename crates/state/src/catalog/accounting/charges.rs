@@ -43,6 +43,7 @@ impl Catalog {
         while let Some(key) = self.changes.unmeasured.pop() {
             if let Some(destination) = self.destinations.try_get_mut(key) {
                 destination.is_unmeasured = false;
+                self.waiting_letters.wake(destination.log_id());
                 let bytes = destination.stored_bytes();
                 let keys = destination.details().idempotency_keys;
                 let replayed = counted_bytes(destination.inbox.usage.replayed, destination.inbox.usage.replayed_bytes);
@@ -265,8 +266,9 @@ impl Catalog {
         self.sweep = self.sweep.into_iter().chain([[deadline.0, 0, 0]]).min();
     }
 
-    /// Has the suspended messages checked again, because a user may have gained a permission.
+    /// Has the suspended messages and the waiting dead letters checked again, because a user may have gained a permission.
     pub(in crate::catalog) fn recheck_suspended(&mut self) {
+        self.waiting_letters.wake_all();
         if self.accounts.suspended > 0 {
             self.sweep_from(Deadline::NEVER);
         }

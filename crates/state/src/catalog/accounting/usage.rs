@@ -2,12 +2,10 @@
 
 use restante_proto::messaging::sharing::{InboxSettings, Overflow};
 use restante_proto::monitoring::history::{Sample, Subject};
-use restante_proto::routing::headers;
 use restante_proto::security::access::NamespaceInfo;
 use restante_proto::{ErrorCode, Id, NamespaceId};
 
 use super::activity::{Event, SampleKey, sum, unchanged};
-use crate::catalog::amqp::lengths::Admission;
 use crate::catalog::destination::{Destination, Role, counted_bytes};
 use crate::catalog::objects::Catalog;
 
@@ -38,6 +36,7 @@ impl Catalog {
             clients: names.client_count(),
             queues: names.queue_count(),
             topics: self.topics.count_in(id),
+            crosses_topics: namespace.record.crosses_topics,
             users: namespace.users.len() as u64,
         })
     }
@@ -132,13 +131,6 @@ impl Catalog {
         counted_bytes(1, bytes) > self.limits(key).max_bytes
     }
 
-    /// What the queue at `key` does with a message from an exchange or an AMQP connection.
-    pub(crate) fn admission(&self, key: u32, content: &[u8]) -> Admission {
-        let is_measured = self.destinations.get(key).declared().is_some_and(|it| it.rules.max_length_bytes.is_some());
-        let payload_bytes = if is_measured { content.len().saturating_sub(headers::head(content).len()) } else { 0 };
-        self.admission_by_length(key, payload_bytes as u64, self.is_at_quota(key, content.len() as u64, 0))
-    }
-
     /// Whether the quota of the queue at `key` keeps a dead letter waiting. One that `returns` there may use reserved capacity.
     /// Otherwise the dead letters of two queues in a retry loop could wait for each other.
     pub(crate) fn is_full_for_letter(&self, key: u32, bytes: u64, returns: bool) -> bool {
@@ -148,7 +140,7 @@ impl Catalog {
     }
 
     /// Like [`Self::is_full`], without the length limits of a declared queue.
-    fn is_at_quota(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
+    pub(crate) fn is_at_quota(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
         self.is_full_itself(key, bytes, extra_slots) || self.is_full_of_dead_letters(key, bytes, extra_slots)
     }
 

@@ -1,13 +1,17 @@
 //! What a queue has in addition if an AMQP client has declared it.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
+use restante_proto::release::v0_4;
 use restante_proto::routing::{Arguments, QueueDeclaration, QueueRules};
 use restante_proto::{Id, Time};
 use serde::{Deserialize, Serialize};
 
-use super::declarers::Declarers;
+use crate::catalog::security::co_owners::CoOwners;
 use crate::entry::actor::Principal;
+use crate::index::letters::Needs;
+use crate::index::log::LogId;
 
 /// The declaration of a queue, and the state of its rules.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,9 +21,9 @@ pub(crate) struct Declared {
     pub overrides: Arguments,
     /// What follows from those two.
     pub rules: QueueRules,
-    /// With whose permissions its dead letters are routed: its creator's, or the namespace's for an administrator's override.
+    /// The first owner of its dead-letter route: its creator, or the namespace if an administrator has overridden it in 0.3.
     pub owner: Principal,
-    pub declarers: Declarers,
+    pub declarers: CoOwners,
     /// The connection with which it ends, without the cluster's id base.
     pub exclusive_to: Option<Id>,
     /// When it is deleted, unless it is used before or must wait. Change it through `Catalog::change_declared`.
@@ -35,6 +39,22 @@ pub(crate) struct Declared {
     pub blocked: Option<Blocked>,
     /// What its ready messages count against its length limit in bytes.
     pub ready_bytes: u64,
+    /// The users who have stated the override of its dead-letter route, if it has one. The route then acts only for them.
+    #[serde(default, with = "v0_4")]
+    pub editors: CoOwners,
+    /// Its routed dead letters that wait for their targets, by the log of the target.
+    #[serde(default, with = "v0_4")]
+    pub parked: BTreeMap<LogId, Lane>,
+}
+
+/// The dead letters of one queue that wait for one target, in the order of their deaths.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Lane {
+    pub letters: u64,
+    /// The size of their contents.
+    pub bytes: u64,
+    /// What the first one needs, so that a check reads no row.
+    pub first: Needs,
 }
 
 /// Since when a queue's first dead letter could not be routed, and when it is tried again.
@@ -49,9 +69,16 @@ impl Declared {
     pub fn letters(&self) -> Range<u64> {
         self.first_letter..self.first_letter.saturating_add(self.waiting_dead_letters)
     }
-}
 
-impl Declared {
+    /// Number of its dead letters that are yet to be routed, or are parked.
+    pub fn held_letters(&self) -> u64 {
+        self.parked.values().fold(self.waiting_dead_letters, |sum, lane| sum.saturating_add(lane.letters))
+    }
+
+    pub fn holds_letters(&self) -> bool {
+        self.waiting_dead_letters > 0 || !self.parked.is_empty()
+    }
+
     pub fn abandon(&mut self, now: Time) {
         self.exclusive_to = None;
         self.is_abandoned = true;

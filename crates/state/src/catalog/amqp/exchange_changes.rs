@@ -10,13 +10,14 @@ use restante_proto::routing::{
 };
 use restante_proto::{ErrorCode, Id, Name, NamespaceId};
 
-use super::declarers::{Declarers, OWNERS_MAX};
 use super::exchanges::{
     BindingList, Exchange, RoutingObject, StoredBinding, StoredExchange, Traffic, binding_bytes, built_in_index,
 };
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::objects::Catalog;
+use crate::catalog::router::permissions::is_binding_suspended;
 use crate::catalog::security::access::AccessKey;
+use crate::catalog::security::co_owners::{CoOwners, OWNERS_MAX};
 use crate::entry::actor::{Acting, Principal};
 use crate::entry::context::CommandContext;
 use crate::entry::validate::checked_name;
@@ -49,7 +50,7 @@ impl Catalog {
             name: checked_name(name)?,
             declaration,
             traffic: Traffic::default(),
-            declarers: Declarers::default(),
+            declarers: CoOwners::default(),
         };
         self.check_new(context.acting, Resource::Topics, OBJECT_COST_BYTES)?;
         self.exchanges.insert(context.id, RoutingObject::Exchange(stored));
@@ -57,19 +58,17 @@ impl Catalog {
         Ok(false)
     }
 
-    /// The [`Declarers`] of an exchange after an equal declaration by `acting`, if that changes them.
-    pub(crate) fn exchange_declarers_with(&self, acting: &Acting, name: &str) -> Option<Declarers> {
+    /// The [`CoOwners`] of an exchange after an equal declaration by `acting`, if that changes them.
+    pub(crate) fn exchange_declarers_with(&self, acting: &Acting, name: &str) -> Option<CoOwners> {
         let stored = self.exchanges.find(acting.actor.namespace, name)?.stored?;
-        let is_new = stored.declaration.alternate.is_some() && stored.declarers.lack(acting, stored.owner);
-        is_new.then(|| stored.declarers.with(acting, |it| self.is_valid_declarer(it)))
+        self.co_owners_with(stored.owner, &stored.declarers, acting).filter(|_| stored.declaration.alternate.is_some())
     }
 
     /// The same for the queue at `key`.
-    pub(crate) fn queue_declarers_with(&self, acting: &Acting, key: u32) -> Option<Declarers> {
+    pub(crate) fn queue_declarers_with(&self, acting: &Acting, key: u32) -> Option<CoOwners> {
         let declared = self.destinations.get(key).declared()?;
-        let is_new = declared.declaration.arguments.contains_key(DEAD_LETTER_EXCHANGE)
-            && declared.declarers.lack(acting, declared.owner);
-        is_new.then(|| declared.declarers.with(acting, |it| self.is_valid_declarer(it)))
+        let has_route = declared.declaration.arguments.contains_key(DEAD_LETTER_EXCHANGE);
+        self.co_owners_with(declared.owner, &declared.declarers, acting).filter(|_| has_route)
     }
 
     pub(crate) fn delete_exchange(
@@ -97,18 +96,22 @@ impl Catalog {
         if kind == ExchangeKind::Headers {
             HeaderMatch::of(&binding.arguments)?;
         }
+        let may_skip = self.rules().isolates_targets();
+        if may_skip {
+            binding.when_full()?;
+        }
         let mut copies = Vec::from_iter(self.exchanges.copies(namespace, &binding));
         let existed = copies.iter().any(|(_, it)| !self.exchanges.is_orphan(it));
         if existed && copies.iter().any(|(_, it)| it.owner == owner) {
             return Ok(true);
         }
         // A suspended copy gives way first, and else the latest.
-        copies.sort_by_cached_key(|(_, it)| self.is_binding_suspended(it));
+        copies.sort_by_cached_key(|(_, it)| is_binding_suspended(self, it));
         let replaced = Vec::from_iter(copies.iter().skip(if existed { OWNERS_MAX - 1 } else { 0 }).map(|(id, _)| *id));
         self.check_binding_count(namespace, owner)?;
         self.check_storage(context.acting, binding_bytes(&binding))?;
         replaced.into_iter().for_each(|id| self.remove_routing_object(id));
-        let stored = StoredBinding { namespace, owner, binding: Arc::new(binding), source, target };
+        let stored = StoredBinding { namespace, owner, binding: Arc::new(binding), source, target, may_skip };
         self.exchanges.insert(context.id, RoutingObject::Binding(stored));
         self.changes.touch(DirtyKey::Routing(context.id));
         Ok(existed)
@@ -133,7 +136,7 @@ impl Catalog {
         }
     }
 
-    fn remove_routing_object(&mut self, id: Id) {
+    pub(in crate::catalog) fn remove_routing_object(&mut self, id: Id) {
         self.exchanges.remove(id);
         self.changes.touch(DirtyKey::Routing(id));
     }

@@ -16,7 +16,7 @@ use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
 use super::binding_keys::BindingKeys;
-use super::declarers::Declarers;
+use crate::catalog::security::co_owners::CoOwners;
 use crate::entry::actor::Principal;
 
 /// What an argument of a binding counts besides its texts, in bytes.
@@ -36,7 +36,7 @@ pub(crate) struct StoredExchange {
     pub name: Name,
     pub declaration: ExchangeDeclaration,
     pub traffic: Traffic,
-    pub declarers: Declarers,
+    pub declarers: CoOwners,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,6 +47,9 @@ pub(crate) struct StoredBinding {
     pub source: Id,
     /// The id of an exchange, or of a queue's log.
     pub target: Id,
+    /// Whether its target is skipped when full, unless its owner may manage the source. A binding from 0.3 makes publishers wait.
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub may_skip: bool,
 }
 
 impl StoredBinding {
@@ -146,6 +149,19 @@ impl Exchanges {
 
     pub fn binding(&self, id: Id) -> Option<&StoredBinding> {
         if let RoutingObject::Binding(stored) = self.objects.get(&id)? { Some(stored) } else { None }
+    }
+
+    /// Changes the owners of an exchange.
+    pub fn exchange_mut(&mut self, id: Id) -> Option<&mut StoredExchange> {
+        if let RoutingObject::Exchange(stored) = self.objects.get_mut(&id)? { Some(stored) } else { None }
+    }
+
+    /// Gives the copy of a binding to another owner, who has none.
+    pub fn set_binding_owner(&mut self, id: Id, owner: Principal) {
+        if let Some(RoutingObject::Binding(stored)) = self.objects.get_mut(&id) {
+            shrink(&mut self.bindings_by_owner, std::mem::replace(&mut stored.owner, owner), |count| *count -= 1);
+            *self.bindings_by_owner.entry(owner).or_default() += 1;
+        }
     }
 
     pub fn keys(&self, exchange: Id) -> Option<&BindingKeys> {

@@ -3,9 +3,8 @@
 mod binding_keys;
 pub(crate) mod connections;
 pub(crate) mod declared;
-mod declarers;
 mod exchange_changes;
 pub(crate) mod exchanges;
 pub(crate) mod lengths;
-pub(crate) mod matching;
+pub(crate) mod parked;
 mod queue_use;

@@ -3,6 +3,7 @@
 use restante_proto::limits::LEASE_TICK_MS;
 use restante_proto::queue::Nack;
 use restante_proto::routing::{ConnectionId, RoutingError};
+use restante_proto::security::auth::Actor;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Time};
 
 use super::connections::Connection;
@@ -47,7 +48,7 @@ impl Catalog {
 
     /// Whether the queue at `key` has dead letters that are yet to be routed.
     pub(crate) fn has_waiting_letters(&self, key: u32) -> bool {
-        self.destinations.get(key).declared().is_some_and(|it| it.waiting_dead_letters > 0)
+        self.destinations.get(key).declared().is_some_and(Declared::holds_letters)
     }
 
     /// The connection to which the queue at `key` is exclusive, and its server.
@@ -56,9 +57,23 @@ impl Catalog {
         Some((self.id_base.apply(id), self.connections.get(id)?.server.clone()))
     }
 
-    /// Checks that the queue at `key` is not exclusive to another connection. An operator has none, and always passes.
+    /// Checks that the queue at `key` is not exclusive to another connection. An operator has none, and is held to
+    /// [`Self::check_exclusive_user`] instead.
     pub(crate) fn check_unlocked(&self, key: u32, connection: Option<ConnectionId>) -> Result<(), ErrorCode> {
         connection.map_or(Ok(()), |_| self.check_exclusive_access(key, connection))
+    }
+
+    /// Checks that the queue `name` is not an exclusive one of another user, unless `actor` is an administrator.
+    pub(crate) fn check_exclusive_user(&self, actor: &Actor, name: &str) -> Result<(), ErrorCode> {
+        let Some(key) = self.destinations.queue_key(actor.namespace, name) else { return Ok(()) };
+        let queue = self.destinations.get(key);
+        let is_exclusive = queue.declared().is_some_and(|it| it.declaration.exclusive);
+        if is_exclusive && queue.account != Principal::of(actor) && !self.access.is_admin(actor) {
+            return Err(
+                RoutingError::Locked { server: self.exclusive_connection(key).map(|(_, server)| server) }.into()
+            );
+        }
+        Ok(())
     }
 
     /// Like [`Self::check_unlocked`], without the exception for operators.

@@ -57,6 +57,9 @@ pub(crate) struct Producer {
     pub confirmed: u64,
     /// Outcomes of the sequences above `confirmed`.
     pub outcomes: VecDeque<StoredOutcome>,
+    /// The last sequence of a session whose rejection may close its connection, or 0. No later message is stored until
+    /// that sequence is confirmed, because the client would get no ack for it, and would send it again at every reconnect.
+    pub held_behind: u64,
     /// Number of delivery receipts that the client has collected.
     pub collected: u64,
     /// Uncollected delivery receipts, oldest first.
@@ -93,6 +96,7 @@ impl Producer {
             request_id,
             confirmed: 0,
             outcomes: VecDeque::new(),
+            held_behind: 0,
             collected: 0,
             receipts: VecDeque::new(),
             last_used: time,
@@ -109,6 +113,11 @@ impl Producer {
     /// The last consumed sequence.
     pub fn last(&self) -> u64 {
         self.confirmed + self.outcomes.len() as u64
+    }
+
+    /// Whether new messages must wait. See [`Self::held_behind`].
+    pub fn is_held(&self) -> bool {
+        self.held_behind > self.confirmed
     }
 
     /// Discards the outcomes up to `confirmed`. The mark never moves back and is capped at the last sequence.

@@ -4,6 +4,7 @@
 //! is applied.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use restante_proto::limits::usage::Resource;
 use restante_proto::limits::{FANOUT_MAX, FANOUT_PER_USER_MAX, OBJECT_COST_BYTES, SUBSCRIPTIONS_MAX, TOPICS_MAX};
@@ -12,31 +13,17 @@ use restante_proto::messaging::session::Source;
 use restante_proto::messaging::sharing::{Address, WhenFull, is_topic};
 use restante_proto::request::operation::Outcome;
 use restante_proto::{BadName, ErrorCode, Name, NameKind, NamespaceId, Offset, RegistrationId};
-use rustc_hash::FxHashMap;
 
-use super::topics::{ClientConfig, EndedFilters, Feed, Filter, Policy, Subscribed, Topic, TopicId};
+use super::topics::{ClientConfig, EndedFilters, Feed, Filter, Subscribed, Topic, TopicId};
 use crate::catalog::changes::{Charged, DirtyKey};
 use crate::catalog::destination::Destination;
 use crate::catalog::mqtt::sessions::StoredSession;
 use crate::catalog::objects::Catalog;
-use crate::catalog::security::owners::PublishChecks;
 use crate::entry::actor::{Acting, Principal};
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Effect;
 use crate::index::Index;
 use crate::index::reason::ReleaseReason;
-
-/// Who a publish or broadcast is for.
-pub(crate) struct Audience {
-    /// Their keys, in the order of their ids. One has no policy if all of its matching subscriptions are suspended.
-    pub subscribers: Vec<(u32, Option<Policy>)>,
-    /// Number of subscribers that are left out, because their owner has too many.
-    pub omitted: usize,
-    /// Number of lookups that it took to find them.
-    pub lookups: usize,
-    /// The same in units of the work budget, with the checks of their permissions.
-    pub units: u64,
-}
 
 impl Catalog {
     pub(crate) fn create_topic(&mut self, context: CommandContext<'_>, name: &str) -> Result<Outcome, ErrorCode> {
@@ -98,7 +85,13 @@ impl Catalog {
     ) -> Result<Outcome, ErrorCode> {
         let key = self.subscriber_key(context.namespace(), subscriber)?;
         NameKind::Filter.check(filter).map_err(malformed)?;
-        let subscribed = Subscribed { when_full, by: context.principal(), feed: Feed::Always };
+        let mut subscribed = Subscribed::new(when_full, context.principal(), Feed::Always);
+        if let Some(first) = self.shared_subscription(key, filter).filter(|_| self.rules().adds_owners()) {
+            let others =
+                self.co_owners_with(first.by, &first.co_owners.as_deref().cloned().unwrap_or_default(), context.acting);
+            subscribed =
+                Subscribed { when_full, co_owners: others.map(Arc::new).or(first.co_owners.clone()), ..*first };
+        }
         if !is_topic(filter) {
             if !self.config_mut(key).filters.contains_key(filter) {
                 self.check_subscription_limit(key)?;
@@ -118,11 +111,33 @@ impl Catalog {
             }
             self.check_storage(context.acting, OBJECT_COST_BYTES)?;
         }
-        let id = self.ensure_topic(context, filter)?;
-        self.topics.subscribers_mut(id).ok_or(ErrorCode::NoSuchTopic)?.insert(subscriber, (key, subscribed));
-        self.config_mut(key).topics.insert(id, subscribed);
-        self.changes.touch(DirtyKey::Subscriber(id, subscriber));
+        self.ensure_topic(context, filter)?;
+        self.put_subscription(key, filter, subscribed);
         Ok(Outcome::Done)
+    }
+
+    /// The subscription of the destination at `key` to a topic or a filter, unless a session has made it.
+    pub(crate) fn shared_subscription(&self, key: u32, filter: &str) -> Option<&Subscribed> {
+        let Destination { namespace, config, .. } = self.destinations.get(key);
+        let found = match is_topic(filter) {
+            true => config.as_ref()?.topics.get(&self.topics.id_of(*namespace, filter)?),
+            false => config.as_ref()?.filters.get(filter),
+        };
+        found.filter(|it| it.feed == Feed::Always)
+    }
+
+    /// Adds or replaces the subscription of the destination at `key` to a topic that exists, or to a filter with wildcards.
+    pub(crate) fn put_subscription(&mut self, key: u32, filter: &str, subscribed: Subscribed) {
+        let Destination { id: subscriber, namespace, .. } = *self.destinations.get(key);
+        if !is_topic(filter) {
+            self.add_filter(key, filter, subscribed);
+        } else if let Some(id) = self.topics.id_of(namespace, filter)
+            && let Some(subscribers) = self.topics.subscribers_mut(id)
+        {
+            subscribers.insert(subscriber, (key, subscribed.clone()));
+            self.config_mut(key).topics.insert(id, subscribed);
+            self.changes.touch(DirtyKey::Subscriber(id, subscriber));
+        }
     }
 
     /// Removes a subscription to a topic or a filter. A session can have a filter without wildcards, so both are tried.
@@ -160,7 +175,7 @@ impl Catalog {
         {
             self.remove_ended_filter(client, ended);
         }
-        self.config_mut(key).filters.insert(filter.clone(), subscribed);
+        self.config_mut(key).filters.insert(filter.clone(), subscribed.clone());
         self.topics.subscribe(namespace, filter.clone(), subscriber, key, subscribed);
         self.changes.touch(DirtyKey::Subscription(subscriber, filter));
     }
@@ -226,54 +241,6 @@ impl Catalog {
                 self.ended_names = Vec::new();
             }
         }
-    }
-
-    /// The subscribers of a topic, or all clients for `None`, for a message of `sender`. If any is offline, the accounts
-    /// are measured, so that [`Self::fits_offline`] can be called.
-    pub(crate) fn audience(
-        &mut self,
-        namespace: NamespaceId,
-        topic: Option<&str>,
-        sender: Principal,
-        is_at_most_once: bool,
-    ) -> Audience {
-        let matches = topic.map(|topic| (topic, self.topics.matches(namespace, topic)));
-        let (mut subscribers, lookups, units) = match matches {
-            Some((topic, matches)) => {
-                let mut checks = PublishChecks::new(self, topic);
-                let (subscribers, lookups) =
-                    matches.recipients(|subscribed, key| match checks.policy(subscribed, key) {
-                        Some(when_full) => self.feed_policy(key, subscribed.feed, when_full, is_at_most_once).map(Some),
-                        // A session's filter may reach beyond its permissions, and its counters must not reveal the other topics.
-                        None => self.session(key).is_none().then_some(None),
-                    });
-                (subscribers, lookups, matches.units + checks.units)
-            }
-            None => {
-                let policy = |key| Policy { is_offline: self.is_offline(key), when_full: WhenFull::Skip };
-                let clients = self.destinations.names(namespace).oldest_clients();
-                let clients: Vec<_> = clients.map(|key| (key, Some(policy(key)))).collect();
-                let lookups = clients.len();
-                (clients, lookups, lookups as u64 / 2)
-            }
-        };
-        if subscribers.iter().any(|(_, policy)| policy.is_some_and(|it| it.is_offline)) {
-            self.measure();
-        }
-        let found = subscribers.len();
-        if found > FANOUT_MAX {
-            // One user's subscribers must not get the messages of the others rejected.
-            let mut allowances = FxHashMap::default();
-            subscribers.retain(|(key, policy)| {
-                let owner = self.destinations.get(*key).account;
-                let is_limited = || owner != sender && self.has_share(owner);
-                let left =
-                    allowances.entry(owner).or_insert_with(|| if is_limited() { FANOUT_PER_USER_MAX } else { found });
-                policy.is_some_and(|it| it.when_full == WhenFull::Reject)
-                    || left.checked_sub(1).map(|rest| *left = rest).is_some()
-            });
-        }
-        Audience { omitted: found - subscribers.len(), subscribers, lookups, units }
     }
 
     /// Number of subscribers from which a topic rejects those of `user`. The last places are kept for users who have few

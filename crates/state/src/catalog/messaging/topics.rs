@@ -7,12 +7,14 @@ use std::sync::Arc;
 use restante_proto::messaging::session::{SessionSubscription, is_hidden};
 use restante_proto::messaging::sharing::{InboxSettings, WhenFull};
 use restante_proto::messaging::topic::visit_filters;
+use restante_proto::security::auth::Actor;
 use restante_proto::small_map::SmallMap;
 use restante_proto::{Id, Name, NamespaceId, RegistrationId};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::catalog::accounting::meter::Observed;
+use crate::catalog::security::co_owners::CoOwners;
 use crate::entry::actor::Principal;
 
 /// The units that a search takes for each prefix that it visits.
@@ -28,12 +30,25 @@ pub(crate) type Filter = Arc<str>;
 pub(crate) type Subscribers = SmallMap<Id, (u32, Subscribed)>;
 
 /// One subscription, without its subscriber and its filter.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Subscribed {
     pub when_full: WhenFull,
     /// The account of its creator, or that of the namespace for a shared group.
     pub by: Principal,
     pub feed: Feed,
+    /// The users who have repeated it. A session's subscription has none.
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub co_owners: Option<Arc<CoOwners>>,
+}
+
+impl Subscribed {
+    pub const fn new(when_full: WhenFull, by: Principal, feed: Feed) -> Self {
+        Self { when_full, by, feed, co_owners: None }
+    }
+
+    pub fn co_owners(&self) -> &[Actor] {
+        self.co_owners.as_ref().map_or(&[], |others| &others.0)
+    }
 }
 
 /// What a subscription stores while its subscriber is an offline session, from the most to the least.
@@ -102,8 +117,8 @@ fn serialize_filters<S: Serializer>(filters: &SmallMap<Filter, Subscribed>, to: 
 }
 
 fn deserialize_filters<'de, D: Deserializer<'de>>(from: D) -> Result<SmallMap<Filter, Subscribed>, D::Error> {
-    let ended = Subscribed { when_full: WhenFull::Skip, by: Principal::default(), feed: Feed::Session };
-    Ok(Vec::<Filter>::deserialize(from)?.into_iter().map(|filter| (filter, ended)).collect())
+    let ended = Subscribed::new(WhenFull::Skip, Principal::default(), Feed::Session);
+    Ok(Vec::<Filter>::deserialize(from)?.into_iter().map(|filter| (filter, ended.clone())).collect())
 }
 
 /// All topics and filter subscriptions.
@@ -138,10 +153,10 @@ impl Matches {
     /// has any. Also returns the number of lookups, which counts against the entry's work budget even if nothing matched.
     pub fn recipients<P: Ord + Copy>(
         &self,
-        mut policy: impl FnMut(Subscribed, u32) -> Option<Option<P>>,
+        mut policy: impl FnMut(&Subscribed, u32) -> Option<Option<P>>,
     ) -> (Vec<(u32, Option<P>)>, usize) {
-        let rank = |&(id, key, subscribed): &(Id, u32, Subscribed)| {
-            policy(subscribed, key).map(|policy| (id, policy.is_none(), policy, key))
+        let rank = |(id, key, subscribed): &(Id, u32, Subscribed)| {
+            policy(subscribed, *key).map(|policy| (*id, policy.is_none(), policy, *key))
         };
         let mut found: Vec<_> = self.subscriptions.iter().filter_map(rank).collect();
         found.sort();
@@ -323,7 +338,7 @@ impl Topics {
             let wanted = subscribers.iter().filter(|(_, (_, it))| it.feed == Feed::Always || !is_hidden(topic, filter));
             let wanted = wanted.filter(|(id, (_, it))| !self.has_ended(**id, filter, it));
             examined += subscribers.len() as u64;
-            subscriptions.extend(wanted.map(|(id, (key, subscribed))| (*id, *key, *subscribed)));
+            subscriptions.extend(wanted.map(|(id, (key, subscribed))| (*id, *key, subscribed.clone())));
         });
         let units = PREFIX_UNITS * prefixes_visited as u64 + examined / 2;
         Matches { lookups: prefixes_visited + subscriptions.len(), units, subscriptions }
@@ -347,7 +362,7 @@ mod tests {
     use restante_proto::messaging::sharing::{is_filter, is_topic, matches_filter};
 
     const NAMESPACE: NamespaceId = NamespaceId::DEFAULT;
-    const SKIP: Subscribed = Subscribed { when_full: WhenFull::Skip, by: Principal(0), feed: Feed::Always };
+    const SKIP: Subscribed = Subscribed::new(WhenFull::Skip, Principal(0), Feed::Always);
 
     #[test]
     fn recipients_are_exactly_the_matching_filters() {

@@ -8,7 +8,7 @@ use restante_proto::{NamespaceId, Offset, ReplicaId};
 
 use crate::catalog::messaging::topics::Feed;
 use crate::catalog::objects::Catalog;
-use crate::catalog::security::owners::PublishChecks;
+use crate::catalog::router::{self, PublishChecks};
 use crate::entry::work::WorkBudget;
 
 impl Catalog {
@@ -25,6 +25,9 @@ impl Catalog {
         }
         // Only a logged publish can supersede a will.
         if self.wills_on(namespace, topic).is_some() {
+            return None;
+        }
+        if router::matches_binding(self, namespace, topic, budget) {
             return None;
         }
         let matches = self.topics.matches(namespace, topic);

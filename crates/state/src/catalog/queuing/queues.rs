@@ -140,7 +140,7 @@ impl Catalog {
         }
         self.check_new(context.acting, Resource::Queues, DESTINATION_COST_BYTES)?;
         let key = self.add_queue(context.id, context.account(), name, settings);
-        self.record_route(key, context.principal(), changes.iter().filter_map(QueueSetting::as_retry));
+        self.record_route(key, context.acting, changes.iter().filter_map(QueueSetting::as_retry));
         self.queue_mut(key)?.declared = changes;
         Ok(Outcome::Created)
     }
@@ -221,7 +221,7 @@ impl Catalog {
             self.check_retry_setting(namespace, change)?;
             policy.set(change.clone())?;
         }
-        self.record_route(key, context.principal(), &changes);
+        self.record_route(key, context.acting, &changes);
         self.touch_destination(key);
         self.destinations.change_policy(key, |details| details.retry = policy);
         Ok(Outcome::Done)

@@ -10,6 +10,7 @@ use restante_proto::security::permission::{Action, Grants, Kind};
 use restante_proto::{Id, Name, NamespaceId, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::catalog::security::co_owners::CoOwners;
 use crate::entry::actor::Principal;
 
 /// A schedule. Its id is that of the command that created it, without the cluster's id base.
@@ -17,7 +18,7 @@ use crate::entry::actor::Principal;
 pub(crate) struct StoredSchedule {
     pub namespace: NamespaceId,
     pub name: Name,
-    /// The account that it is charged to, and with whose permissions it sends.
+    /// Its first owner, whose account it is charged to.
     pub owner: Principal,
     /// Who created it, and the digest of the definition that this user last declared without a release. So a worker of 0.2
     /// that repeats its declaration does not undo that of a release.
@@ -33,6 +34,13 @@ pub(crate) struct StoredSchedule {
     /// The release that last declared it, and the digest of that definition. `None` once a later release has omitted it.
     #[serde(default, with = "restante_proto::release::v0_3")]
     pub claim: Option<(Id, u128)>,
+    /// The further users who have repeated or edited it.
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub co_owners: CoOwners,
+    /// The owners who have stated its message and its destination since those were edited. It sends only for them. Empty if it
+    /// sends for all owners.
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub editors: CoOwners,
 }
 
 /// What a schedule counts against storage quotas, in bytes.
@@ -60,7 +68,16 @@ impl StoredSchedule {
 
     /// Whether the holder of `grants`, who is `caller`, may change it and read its message.
     pub fn may_change(&self, caller: Principal, grants: &Grants) -> bool {
-        caller == self.owner || self.allows(grants, Action::Manage, Action::Manage)
+        self.is_owner(caller) || self.allows(grants, Action::Manage, Action::Manage)
+    }
+
+    pub fn is_owner(&self, user: Principal) -> bool {
+        user == self.owner || self.co_owners.contains(user)
+    }
+
+    /// Whether it may send with the permissions of `user`.
+    pub fn sends_for(&self, user: Principal) -> bool {
+        if self.editors.is_empty() { self.is_owner(user) } else { self.editors.contains(user) }
     }
 
     pub fn is_visible(&self, caller: Principal, grants: &Grants) -> bool {

@@ -57,6 +57,9 @@ pub(crate) struct NamespaceRecord {
     /// The counters of its built-in exchanges, by their position in `BUILT_IN_EXCHANGES`.
     #[serde(default, with = "restante_proto::release::v0_3")]
     pub traffic: BTreeMap<u8, Traffic>,
+    /// See [`NamespaceInfo::crosses_topics`](restante_proto::security::access::NamespaceInfo::crosses_topics).
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub crosses_topics: bool,
 }
 
 #[derive(Debug)]
@@ -151,7 +154,13 @@ impl Default for Access {
         let quotas = NamespaceQuotas::default();
         access.insert_namespace(
             NamespaceId::DEFAULT,
-            NamespaceRecord { name, quotas, deleted_users: Tombstones::default(), traffic: BTreeMap::new() },
+            NamespaceRecord {
+                name,
+                quotas,
+                deleted_users: Tombstones::default(),
+                traffic: BTreeMap::new(),
+                crosses_topics: false,
+            },
         );
         access
     }

@@ -190,6 +190,12 @@ impl Catalog {
                 namespace.record.quotas = changed_quotas(namespace.record.quotas, quotas)?;
                 AccessKey::Namespace(id)
             }
+            AccessChange::SetTopicCrossing { namespace: name, enabled } => {
+                let (id, namespace) = self.namespace_mut(&name)?;
+                namespace.record.crosses_topics = enabled;
+                AccessKey::Namespace(id)
+            }
+            AccessChange::HandOver { from, to, objects } => return Ok(self.hand_over(id, &from, &to, &objects)?),
             AccessChange::DeleteNamespace { namespace, with_contents } => {
                 self.delete_namespace(&namespace, with_contents)?
             }
@@ -197,6 +203,16 @@ impl Catalog {
         self.changes.touch(DirtyKey::Access(key));
         self.announce_change(emit);
         Ok(())
+    }
+
+    /// Gives the default namespace of a new cluster the settings of a namespace that is created at its feature level.
+    pub(crate) fn initialize_default_namespace(&mut self) {
+        if self.rules().crosses_topics()
+            && let Some(default) = self.access.namespaces.get_mut(&NamespaceId::DEFAULT)
+        {
+            default.record.crosses_topics = true;
+            self.changes.dirty_keys.insert(DirtyKey::Access(AccessKey::Namespace(NamespaceId::DEFAULT)));
+        }
     }
 
     /// The most that a change adds to the storage of the namespace `id`, in bytes.
@@ -331,9 +347,10 @@ impl Catalog {
             .ok_or(ErrorCode::TooMany { kind, limit: u32::MAX.into() })?;
         self.access.summary.last_namespace = id;
         let deleted_users = Tombstones::with_floor(self.access.summary.deleted_namespaces.deleted_at(&name));
+        let crosses_topics = self.rules().crosses_topics();
         self.access.insert_namespace(
             NamespaceId(id),
-            NamespaceRecord { name, quotas, deleted_users, traffic: Default::default() },
+            NamespaceRecord { name, quotas, deleted_users, traffic: Default::default(), crosses_topics },
         );
         Ok(AccessKey::Namespace(NamespaceId(id)))
     }

@@ -77,6 +77,18 @@ impl Access {
         Ok(Login { subject, proof: Proof::Certificate, expires_at: Some(expires_at) })
     }
 
+    /// See [`crate::StateMachine::login_anonymously`].
+    pub(crate) fn login_anonymously(&self, login_name: &str) -> Result<Login, AuthFailure> {
+        let unknown = || {
+            AuthFailure::Misplaced(format!(
+                "this listener admits anonymous clients as {login_name:?}; create that user"
+            ))
+        };
+        let (subject, _) = self.stored_user(login_name).ok_or_else(unknown)?;
+        // As with a certificate, nothing that the cluster stores is behind the login, so it lasts as long as the user.
+        Ok(Login { subject, proof: Proof::Certificate, expires_at: None })
+    }
+
     pub(crate) fn stored_user(&self, login_name: &str) -> Option<(Arc<Subject>, &User)> {
         let (namespace, name) = split_login_name(login_name);
         let namespace = self.namespace_id(namespace)?;
@@ -132,7 +144,10 @@ impl Access {
         Grants::new(namespace, subject.clone(), self.permissions_of(subject))
     }
 
-    pub(super) fn permissions_of<'a>(&'a self, subject: &'a Subject) -> impl Iterator<Item = &'a Permission> {
+    pub(in crate::catalog) fn permissions_of<'a>(
+        &'a self,
+        subject: &'a Subject,
+    ) -> impl Iterator<Item = &'a Permission> {
         let home = self.namespaces.get(&subject.namespace).into_iter();
         let roles = home.flat_map(move |home| home.roles_of(subject).iter().filter_map(move |role| home.role(role)));
         // `${user}` would give a user of an identity provider the objects of the stored user with the same name.

@@ -2,6 +2,9 @@
 
 pub(crate) mod access;
 mod access_changes;
+pub(crate) mod co_owners;
+mod dead_letter_routes;
 pub(crate) mod logins;
-pub(super) mod owners;
+mod owners;
+mod shared;
 mod tombstones;

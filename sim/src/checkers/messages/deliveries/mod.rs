@@ -5,6 +5,7 @@ pub(in crate::checkers) mod presence;
 mod queues;
 pub(in crate::checkers) mod topics;
 
+use restante_proto::request::command::{DEFAULT_TASK, TASK};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -54,6 +55,13 @@ pub(in crate::checkers) fn shows(
     let (mut headers, payload) = decode_content(content).unwrap_or_default();
     // No client may see the keys of `BCC`.
     if headers.extract_if(.., |(name, _)| name == COPY_KEY).count() > 0 {
+        metadata.content_bytes = (encode_content(&headers, &[]).len() + payload.len()) as u32;
+    }
+    // A lease names the default task that its queue had when the server read the message.
+    if let Some(task) = seen.headers.iter().flatten().find(|(name, _)| name == DEFAULT_TASK)
+        && headers.iter().all(|(name, _)| name != TASK)
+    {
+        headers.push(task.clone());
         metadata.content_bytes = (encode_content(&headers, &[]).len() + payload.len()) as u32;
     }
     metadata.ttl_ms = seen.metadata.pattern()["ttl_ms"].as_u64();

@@ -7,7 +7,7 @@ use utoipa::openapi::security::{
 };
 use utoipa::openapi::{self, ContentBuilder, Ref, ResponseBuilder};
 
-use super::{login, namespaces, roles, tokens, users};
+use super::{login, namespaces, objects, roles, tokens, users};
 use crate::v1::authentication::is_stream;
 
 #[derive(OpenApi)]
@@ -15,10 +15,10 @@ use crate::v1::authentication::is_stream;
     paths(
         login::identity, login::check, login::create_ticket, login::log_in, login::log_out,
         users::list, users::create, users::get, users::update, users::delete, users::set_password, users::remove_password,
-        users::import_password,
+        users::import_password, objects::list, objects::hand_over,
         roles::list, roles::create, roles::get, roles::update, roles::grant, roles::revoke, roles::delete,
         tokens::list, tokens::create, tokens::revoke,
-        namespaces::list, namespaces::create, namespaces::get, namespaces::set_quotas, namespaces::delete,
+        namespaces::list, namespaces::create, namespaces::get, namespaces::update, namespaces::set_quotas, namespaces::delete,
     ),
     tags(
         (name = "auth", description = "The caller's identity and permissions, and credentials for browsers."),

@@ -4,6 +4,7 @@
 mod document;
 mod login;
 mod namespaces;
+mod objects;
 mod roles;
 mod tokens;
 mod users;
@@ -31,6 +32,8 @@ pub(super) fn routes() -> Router {
         .route("/v1/users/{user}", get(users::get).patch(users::update).delete(users::delete))
         .route("/v1/users/{user}/password", put(users::set_password).delete(users::remove_password))
         .route("/v1/users/{user}/password-hash", put(users::import_password))
+        .route("/v1/users/{user}/objects", get(objects::list))
+        .route("/v1/users/{user}/hand-over", post(objects::hand_over))
         .route("/v1/roles", get(roles::list).post(roles::create))
         .route("/v1/roles/{role}", get(roles::get).patch(roles::update).delete(roles::delete))
         .route("/v1/roles/{role}/grant", post(roles::grant))
@@ -38,7 +41,7 @@ pub(super) fn routes() -> Router {
         .route("/v1/tokens", get(tokens::list).post(tokens::create))
         .route("/v1/tokens/{id}", delete(tokens::revoke))
         .route("/v1/namespaces", get(namespaces::list).post(namespaces::create))
-        .route("/v1/namespaces/{namespace}", get(namespaces::get).delete(namespaces::delete))
+        .route("/v1/namespaces/{namespace}", get(namespaces::get).patch(namespaces::update).delete(namespaces::delete))
         .route("/v1/namespaces/{namespace}/quotas", patch(namespaces::set_quotas))
         .into_router()
 }

@@ -8,7 +8,7 @@ use restante_proto::{Name, NameKind};
 
 use super::{change, read};
 use crate::v1::extract::{Json, NamespacePath};
-use crate::v1::model::access::{CreateNamespaceRequest, NamespaceQuotaChanges, Namespaces};
+use crate::v1::model::access::{CreateNamespaceRequest, NamespaceQuotaChanges, Namespaces, UpdateNamespaceRequest};
 use crate::v1::model::name_of;
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
@@ -76,6 +76,26 @@ async fn describe(session: &RequestSession, namespace: Name) -> Result<Namespace
         AccessAnswer::Namespace(namespace) => Ok(namespace),
         _ => Err(Problem::unexpected_answer()),
     }
+}
+
+/// Changes a namespace's settings. Needs `admin` in the default namespace. Idempotent.
+#[cfg_attr(test, utoipa::path(
+    patch, path = "/v1/namespaces/{namespace}", tag = "namespaces", operation_id = "updateNamespace",
+    params(("namespace" = String, Path, description = "The namespace's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
+    request_body(content = UpdateNamespaceRequest, content_type = "application/json"),
+    responses(
+        (status = 204, description = "The settings are in force."),
+        (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`feature_level`", body = Problem, content_type = "application/problem+json"),
+    ),
+))]
+pub(super) async fn update(
+    Extension(caller): Extension<Caller>,
+    NamespacePath(namespace): NamespacePath,
+    Json(body, _permit): Json<UpdateNamespaceRequest>,
+) -> Result<Reply, Problem> {
+    change(&caller.connect()?, AccessChange::SetTopicCrossing { namespace, enabled: body.crosses_topics }).await?;
+    Ok(Reply::no_content())
 }
 
 /// Changes some of a namespace's quotas. Needs `admin` in the default namespace. Idempotent.

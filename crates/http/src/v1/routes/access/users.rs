@@ -103,6 +103,8 @@ pub(super) async fn update(
 }
 
 /// Deletes a user with its tokens, and ends its connections. Needs `admin`.
+///
+/// The subscriptions, bindings and schedules that only it owns are deleted. List them first, and hand them over to keep them.
 #[cfg_attr(test, utoipa::path(
     delete, path = "/v1/users/{user}", tag = "users", operation_id = "deleteUser",
     params(("user" = String, Path, description = "The user's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
@@ -116,7 +118,8 @@ pub(super) async fn delete(Extension(caller): Extension<Caller>, UserPath(user):
     Ok(Reply::no_content())
 }
 
-/// Sets a user's password, and ends the sessions and connections that used the old one. Its tokens stay valid.
+/// Sets a user's password, and ends the sessions and connections that used the old one. The tokens from `restante login` are
+/// revoked, and the user's other tokens stay valid.
 ///
 /// Needs `admin`, or the user's current password in `Authorization: Basic`.
 #[cfg_attr(test, utoipa::path(
@@ -133,7 +136,8 @@ pub(super) async fn set_password(
     UserPath(user): UserPath,
     Json(body, _permit): Json<PasswordRequest>,
 ) -> Result<Reply, Problem> {
-    caller.connect()?.set_password(new_request_id(), &user, Some(body.password()?)).await?;
+    let session = caller.connect()?;
+    session.end_logins_after(&user, session.set_password(new_request_id(), &user, Some(body.password()?))).await?;
     Ok(Reply::no_content())
 }
 
@@ -153,11 +157,13 @@ pub(super) async fn import_password(
     UserPath(user): UserPath,
     Json(body, _permit): Json<PasswordHashRequest>,
 ) -> Result<Reply, Problem> {
-    change(&caller.connect()?, AccessChange::ImportPassword { user, hash: body.password_hash }).await?;
+    let session = caller.connect()?;
+    let import = AccessChange::ImportPassword { user: user.clone(), hash: body.password_hash };
+    session.end_logins_after(&user, change(&session, import)).await?;
     Ok(Reply::no_content())
 }
 
-/// Removes a user's password. Its tokens stay valid. Idempotent.
+/// Removes a user's password, and revokes its tokens from `restante login`. Its other tokens stay valid. Idempotent.
 ///
 /// Needs `admin`, or the user's current password in `Authorization: Basic`.
 #[cfg_attr(test, utoipa::path(
@@ -172,6 +178,7 @@ pub(super) async fn remove_password(
     Extension(caller): Extension<Caller>,
     UserPath(user): UserPath,
 ) -> Result<Reply, Problem> {
-    caller.connect()?.set_password(new_request_id(), &user, None).await?;
+    let session = caller.connect()?;
+    session.end_logins_after(&user, session.set_password(new_request_id(), &user, None)).await?;
     Ok(Reply::no_content())
 }

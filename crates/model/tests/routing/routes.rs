@@ -1,0 +1,223 @@
+//! Every kind of route beside a healthy one, and the crossing between topics and `amq.topic`.
+
+use restante_proto::messaging::sharing::{Address, SendOptions, Target, WhenFull};
+use restante_proto::queue::QueueSetting;
+use restante_proto::request::operation::Operation;
+use restante_proto::routing::{ConnectionId, ExchangeKind, RouteKind, TOPIC_EXCHANGE, Value};
+use restante_proto::security::access::{AccessChange, ListChange};
+use restante_proto::security::auth::Actor;
+use restante_proto::security::ownership::SharedObject;
+use restante_proto::security::permission::Permission;
+use restante_proto::wire::client::SendFailure;
+use restante_proto::{NamespaceId, SendOutcome, SendRejection};
+
+use crate::fixture::{Log, name, text};
+
+/// The topic, or the exchange.
+const SOURCE: &str = "events";
+const READING: [&str; 2] = ["subscribe topic:events", "subscribe exchange:events"];
+const OWNING: [&str; 2] = ["manage queue:own", "consume queue:own"];
+
+#[derive(Debug, Clone, Copy)]
+enum Trouble {
+    Full,
+    /// The owner of the route loses the permission to read the source.
+    Forbidden,
+    Deleted,
+    Paused,
+    /// The owner of the route is disabled.
+    Revoked,
+}
+
+const TROUBLES: [Trouble; 5] = [Trouble::Full, Trouble::Forbidden, Trouble::Deleted, Trouble::Paused, Trouble::Revoked];
+
+/// What becomes of the copies for a target in trouble.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Delivered,
+    /// They are counted as skipped.
+    Skipped,
+    /// They arrive once the target has room.
+    Parked,
+    /// The route has ended with its target.
+    Unrouted,
+}
+
+/// The fate for each of [`TROUBLES`], and the next kind. A new kind of route does not compile without its row.
+fn row(kind: RouteKind) -> ([Fate; 5], Option<RouteKind>) {
+    use Fate::*;
+    match kind {
+        RouteKind::Subscription => ([Skipped, Skipped, Unrouted, Delivered, Skipped], Some(RouteKind::Binding)),
+        RouteKind::Binding => ([Skipped, Skipped, Unrouted, Delivered, Skipped], Some(RouteKind::DeadLetter)),
+        RouteKind::DeadLetter => ([Parked, Skipped, Unrouted, Delivered, Skipped], None),
+    }
+}
+
+fn kinds() -> impl Iterator<Item = RouteKind> {
+    std::iter::successors(Some(RouteKind::Subscription), |kind| row(*kind).1)
+}
+
+fn permissions(texts: &[&str]) -> Vec<Permission> {
+    texts.iter().map(|text| text.parse().unwrap()).collect()
+}
+
+impl Log {
+    fn access(&mut self, change: AccessChange) {
+        self.operate(Operation::Access(change)).unwrap();
+    }
+
+    fn add_user(&mut self, user: &str, allowed: &[&str]) {
+        self.access(AccessChange::CreateRole { role: name(user), permissions: permissions(allowed) });
+        self.access(AccessChange::CreateUser { user: name(user), roles: vec![name(user)] });
+    }
+
+    fn act_as(&mut self, user: &str, act: impl FnOnce(&mut Self)) {
+        self.actor.subject = Some(self.model.stored_user(NamespaceId::DEFAULT, &name(user)));
+        act(self);
+        self.actor = Actor::default();
+    }
+
+    fn disable(&mut self, user: &str) {
+        self.access(AccessChange::UpdateUser { user: name(user), roles: None, disabled: Some(true) });
+    }
+
+    fn set(&mut self, queue: &str, setting: QueueSetting) {
+        self.operate(Operation::UpdateQueue { queue: name(queue), settings: vec![setting] }).unwrap();
+    }
+
+    fn subscribe(&mut self, queue: &str, filter: &str) {
+        let subscriber = Address::Queue(name(queue));
+        self.operate(Operation::Subscribe { subscriber, filter: name(filter), when_full: WhenFull::Skip }).unwrap();
+    }
+
+    fn add_route(&mut self, kind: RouteKind, queue: &str) {
+        match kind {
+            RouteKind::Subscription => self.subscribe(queue, SOURCE),
+            RouteKind::Binding | RouteKind::DeadLetter => self.bind(SOURCE, queue, ""),
+        }
+    }
+
+    fn send_plain(&mut self, sender: ConnectionId, to: Target<'_>, payload: &str) -> Result<SendOutcome, SendFailure> {
+        self.send(sender, to, SendOptions::default(), &[], payload)
+    }
+
+    fn feed(&mut self, sender: ConnectionId, kind: RouteKind, payload: &str) {
+        let sent = match kind {
+            RouteKind::Subscription => self.send_plain(sender, Target::Topic(SOURCE), payload),
+            RouteKind::Binding => self.publish(sender, SOURCE, "", payload),
+            RouteKind::DeadLetter => self.publish(sender, "", "delay", payload),
+        };
+        assert!(!matches!(sent, Err(_) | Ok(SendOutcome::Rejected(_))), "{kind:?}: {sent:?}");
+        self.wait(10);
+    }
+}
+
+/// The user `guest` has a route of this kind to the queue `own`, beside one to `healthy`.
+fn with_routes(kind: RouteKind) -> (Log, ConnectionId) {
+    let mut log = Log::upgraded();
+    log.add_user("guest", &[READING, OWNING].concat());
+    log.declare_exchange(SOURCE, ExchangeKind::Fanout);
+    log.declare_queue("delay", &[("x-message-ttl", Value::Integer(5)), ("x-dead-letter-exchange", text(SOURCE))]);
+    log.declare_queue("own", &[]);
+    log.declare_queue("healthy", &[]);
+    log.act_as("guest", |log| log.add_route(kind, "own"));
+    log.add_route(kind, "healthy");
+    let sender = log.connect();
+    (log, sender)
+}
+
+fn fate(kind: RouteKind, trouble: Trouble) -> Fate {
+    let (mut log, sender) = with_routes(kind);
+    log.feed(sender, kind, "before");
+    match trouble {
+        Trouble::Full => log.set("own", QueueSetting::MaxMessages(Some(1))),
+        Trouble::Forbidden => log.access(AccessChange::UpdateRole {
+            role: name("guest"),
+            permissions: ListChange::Remove(permissions(&READING)),
+        }),
+        Trouble::Deleted => drop(log.operate(Operation::DeleteQueue { queue: name("own") }).unwrap()),
+        Trouble::Paused => log.set("own", QueueSetting::Paused(true)),
+        Trouble::Revoked => log.disable("guest"),
+    }
+    log.feed(sender, kind, "first");
+    log.feed(sender, kind, "second");
+    assert_eq!(log.payloads("healthy"), ["before", "first", "second"], "{kind:?} {trouble:?}");
+    log.restart();
+    if let Trouble::Deleted = trouble {
+        log.declare_queue("own", &[]);
+        log.feed(sender, kind, "later");
+        assert!(log.payloads("own").is_empty(), "{kind:?}: a new queue has inherited the route");
+        return Fate::Unrouted;
+    }
+    let at_once = log.payloads("own").len();
+    log.set("own", QueueSetting::MaxMessages(None));
+    log.wait(0);
+    match (at_once, log.payloads("own").len(), log.queue("own").counters.skipped) {
+        (3, 3, 0) => Fate::Delivered,
+        (1, 3, 0) => Fate::Parked,
+        (1, 1, 2) => Fate::Skipped,
+        counts => panic!("{kind:?} {trouble:?}: messages have vanished: {counts:?}"),
+    }
+}
+
+#[test]
+fn trouble_of_a_target_stays_its_own() {
+    for kind in kinds() {
+        assert_eq!(TROUBLES.map(|trouble| fate(kind, trouble)), row(kind).0, "{kind:?}");
+    }
+}
+
+#[test]
+fn route_outlasts_an_owner_if_it_was_repeated_or_handed_over() {
+    for (kind, is_repeated) in kinds().flat_map(|kind| [(kind, true), (kind, false)]) {
+        let (mut log, sender) = with_routes(kind);
+        log.add_user("heir", &[READING, OWNING].concat());
+        if is_repeated {
+            log.act_as("heir", |log| log.add_route(kind, "own"));
+        } else {
+            let objects: Vec<SharedObject> = log.model.shared_objects(NamespaceId::DEFAULT).into_iter().collect();
+            log.access(AccessChange::HandOver { from: name("guest"), to: name("heir"), objects });
+        }
+        log.disable("guest");
+        log.feed(sender, kind, "disabled");
+        log.access(AccessChange::DeleteUser { user: name("guest") });
+        log.wait(0);
+        log.feed(sender, kind, "deleted");
+        assert_eq!(log.payloads("own"), ["disabled", "deleted"], "{kind:?}, repeated: {is_repeated}");
+    }
+}
+
+#[test]
+fn binding_of_a_manager_or_from_before_the_upgrade_makes_publishers_wait() {
+    for mut log in [Log::new(), Log::upgraded()] {
+        log.declare_queue("own", &[]);
+        log.set("own", QueueSetting::MaxMessages(Some(1)));
+        log.bind("amq.fanout", "own", "");
+        let sender = log.connect();
+        log.publish(sender, "amq.fanout", "", "first").unwrap();
+        assert_eq!(
+            log.publish(sender, "amq.fanout", "", "second"),
+            Err(SendFailure::Blocked(SendRejection::QueueFull))
+        );
+    }
+}
+
+#[test]
+fn topics_and_amq_topic_meet_once_the_namespace_allows_it() {
+    let mut log = Log::upgraded();
+    let sender = log.connect();
+    ["bound", "subscribed", "both"].into_iter().for_each(|queue| log.declare_queue(queue, &[]));
+    ["bound", "both"].into_iter().for_each(|queue| log.bind(TOPIC_EXCHANGE, queue, "#"));
+    ["subscribed", "both"].into_iter().for_each(|queue| log.subscribe(queue, "sensors.>"));
+    let send = |log: &mut Log, topic: &str, suffix: &str| {
+        log.send_plain(sender, Target::Topic(topic), &format!("topic {suffix}")).unwrap();
+        log.publish(sender, TOPIC_EXCHANGE, topic, &format!("exchange {suffix}")).unwrap();
+    };
+    send(&mut log, "sensors.7", "off");
+    log.access(AccessChange::SetTopicCrossing { namespace: name("default"), enabled: true });
+    send(&mut log, "sensors.7", "on");
+    send(&mut log, "$sys.load", "reserved");
+    assert_eq!(log.payloads("subscribed"), ["topic off", "topic on", "exchange on"]);
+    assert_eq!(log.payloads("bound"), ["exchange off", "topic on", "exchange on", "exchange reserved"]);
+    assert_eq!(log.payloads("both"), ["topic off", "exchange off", "topic on", "exchange on", "exchange reserved"]);
+}

@@ -1,0 +1,307 @@
+//! Matches a message against the bindings of an exchange, and follows them to further exchanges.
+//!
+//! A queue can make publishers wait only if every step of some path to it may.
+
+use std::cell::OnceCell;
+
+use restante_proto::limits::{FANOUT_MAX, OBJECT_COST_BYTES, ROUTE_UNITS_MAX};
+use restante_proto::messaging::sharing::WhenFull;
+use restante_proto::routing::arguments::HeaderMatch;
+use restante_proto::routing::{
+    Arguments, BindingTarget, ExchangeKind, RouteKind, TOPIC_EXCHANGE, Value, WHEN_FULL, headers,
+};
+use restante_proto::security::permission::{Action, Grants, Kind};
+use restante_proto::{Id, NamespaceId};
+use rustc_hash::{FxHashMap, FxHashSet};
+
+use super::permissions::{Owners, may_bind, may_use_alternate, policy};
+use super::targets::{Found, Target};
+use crate::catalog::amqp::exchanges::{Exchange, StoredBinding, StoredExchange, binding_bytes};
+use crate::catalog::objects::Catalog;
+use crate::entry::actor::Principal;
+use crate::entry::work::WorkBudget;
+use crate::index::log::LogId;
+
+/// The units of work that it takes to compare one stored user with the sender of a message.
+const USER_UNITS: u64 = 8;
+
+/// How a message enters its first exchange.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Entry {
+    /// A client has published it there. With `may_cross`, its routing key is a topic to which it can cross.
+    Published {
+        may_cross: bool,
+    },
+    /// It was published to the topic that is its routing key.
+    FromTopic,
+    DeadLettered,
+}
+
+/// A message as exchanges see it.
+#[derive(Clone, Copy)]
+pub(super) struct Message<'a> {
+    pub namespace: NamespaceId,
+    pub entry: Entry,
+    /// The routing key, followed by those of `CC` and `BCC`.
+    pub keys: &'a [&'a str],
+    /// The start of its content, with all headers.
+    pub head: &'a [u8],
+    /// `None` if the sender is not recorded.
+    pub sender: Option<Principal>,
+}
+
+/// Whether the header `table` of a message matches the arguments of a binding. A void argument matches any value.
+fn matches_headers(stored: &StoredBinding, table: &Arguments) -> bool {
+    let arguments = &stored.binding.arguments;
+    let Ok(mode) = HeaderMatch::of(arguments) else { return false };
+    let includes_x = matches!(mode, HeaderMatch::AllWithX | HeaderMatch::AnyWithX);
+    let is_setting = |name: &str| name == "x-match" || (name == WHEN_FULL && stored.may_skip);
+    let mut compared =
+        arguments.iter().filter(|(name, _)| !is_setting(name) && (includes_x || !name.starts_with("x-")));
+    let is_met =
+        |(name, wanted): (&String, &Value)| table.get(name).is_some_and(|it| *wanted == Value::Void || it == wanted);
+    match mode {
+        HeaderMatch::All | HeaderMatch::AllWithX => compared.all(is_met),
+        HeaderMatch::Any | HeaderMatch::AnyWithX => compared.any(is_met),
+    }
+}
+
+/// The search for the queues of one message.
+struct Search<'a> {
+    catalog: &'a Catalog,
+    message: Message<'a>,
+    table: OnceCell<Arguments>,
+    grants: FxHashMap<Principal, Option<Grants>>,
+    sender_grants: OnceCell<Option<Grants>>,
+    /// The exchanges to which others have passed the message, each with the policy of the path to it.
+    pending: Vec<(Exchange<'a>, WhenFull)>,
+    queues: Vec<(u32, WhenFull)>,
+    /// The queues of the matching bindings that are suspended.
+    suspended: Vec<u32>,
+    /// The least policy of the paths to `amq.topic` whose last step may also publish to the topic.
+    crossing: Option<WhenFull>,
+    work: WorkBudget,
+}
+
+impl<'a> Search<'a> {
+    /// Visits each exchange at most once for each policy, so that a cycle of bindings ends.
+    fn start_at(&mut self, first: Exchange<'a>) {
+        let mut visited = FxHashSet::default();
+        self.visit(first, WhenFull::Reject, self.message.entry == Entry::FromTopic);
+        while let Some((next, path)) = self.pending.pop().filter(|_| !self.work.is_spent()) {
+            if next.id != first.id && !visited.contains(&(next.id, WhenFull::Reject)) && visited.insert((next.id, path))
+            {
+                self.visit(next, path, false);
+            }
+        }
+    }
+
+    fn visit(&mut self, exchange: Exchange<'a>, path: WhenFull, is_from_topic: bool) {
+        let before = self.queues.len() + self.pending.len();
+        match (self.catalog.exchanges.keys(exchange.id), exchange.kind) {
+            (None, _) => {}
+            (Some(index), kind @ (ExchangeKind::Fanout | ExchangeKind::Headers)) => {
+                self.follow(index.all(), kind, path, is_from_topic);
+            }
+            (Some(index), kind) => {
+                for key in self.message.keys {
+                    self.work.spend(1 + key.len() as u64 / 64);
+                    if self.work.is_spent() {
+                        return;
+                    } else if kind == ExchangeKind::Direct {
+                        self.follow(index.equal_to(key), kind, path, is_from_topic);
+                    } else {
+                        let matching = index.matching(key, &mut self.work);
+                        self.follow(matching, kind, path, is_from_topic);
+                    }
+                }
+            }
+        }
+        if self.queues.len() + self.pending.len() == before
+            && let Some(stored) = exchange.stored
+        {
+            self.follow_alternate(stored, path);
+        }
+    }
+
+    fn follow_alternate(&mut self, stored: &'a StoredExchange, path: WhenFull) {
+        let catalog = self.catalog;
+        let Some(alternate) = &stored.declaration.alternate else { return };
+        let isolates = catalog.rules().isolates_targets();
+        for grants in Owners::of_alternate(stored).grants(catalog) {
+            self.work.spend(1 + grants.check_units(alternate) / 8);
+            let manages = || !isolates || grants.allows(Action::Manage, Kind::Exchange, &stored.name);
+            let Some(step) = policy(may_use_alternate(&grants, stored), manages, path) else { continue };
+            if alternate.is_empty() {
+                self.visit_default(Some(&grants), step);
+                continue;
+            }
+            let crosses = self.crosses_at(alternate) && self.may_publish_to_topic(&grants);
+            self.pass_on(alternate, step, crosses);
+            if !isolates {
+                return;
+            }
+        }
+    }
+
+    /// Adds the queues that the keys name, as far as the `owner` of the route may send to them.
+    fn visit_default(&mut self, owner: Option<&Grants>, path: WhenFull) {
+        // The gate has checked the keys of a message that is published to the default exchange.
+        let is_checked = owner.is_none() && self.message.entry != Entry::DeadLettered;
+        let checks_copies = !is_checked && self.catalog.rules().checks_route_authors();
+        for (position, key) in self.message.keys.iter().enumerate() {
+            self.work.spend(1 + key.len() as u64 / 64 + owner.map_or(0, |it| it.check_units(key) / 16));
+            if let Some(queue) = self.catalog.usable_queue(self.message.namespace, key)
+                && !self.work.is_spent()
+                && owner.is_none_or(|it| it.may_publish("", key))
+                && (position == 0 || !checks_copies || self.may_sender_name(key))
+            {
+                self.queues.push((queue, path));
+            }
+        }
+    }
+
+    /// Whether the sender may send to `queue`. Otherwise `CC` and `BCC` would reach every queue that a route's owner can.
+    fn may_sender_name(&mut self, queue: &str) -> bool {
+        let Some(sender) = self.message.sender else { return true };
+        let grants = self.sender_grants.get_or_init(|| {
+            let (grants, examined) = self.catalog.sender_grants(self.message.namespace, sender);
+            self.work.spend(examined * USER_UNITS);
+            grants
+        });
+        grants.as_ref().is_some_and(|grants| grants.may_publish("", queue))
+    }
+
+    fn follow(
+        &mut self,
+        bindings: impl Iterator<Item = &'a Id>,
+        kind: ExchangeKind,
+        path: WhenFull,
+        is_from_topic: bool,
+    ) {
+        let catalog = self.catalog;
+        for stored in bindings.filter_map(|id| catalog.exchanges.binding(*id)) {
+            if self.work.is_spent() {
+                return;
+            }
+            self.work.spend(1);
+            let binding = &*stored.binding;
+            if kind == ExchangeKind::Headers {
+                self.work.spend((binding_bytes(binding) - OBJECT_COST_BYTES) / 128);
+                if !matches_headers(stored, self.table.get_or_init(|| headers::table(self.message.head))) {
+                    continue;
+                }
+            }
+            if catalog.exchanges.is_orphan(stored) {
+                continue;
+            }
+            let queue = || catalog.owner_of(LogId(stored.target.0)).filter(|key| !catalog.is_abandoned(*key));
+            match (self.step(stored, path, is_from_topic), &binding.target) {
+                (Step::Taken { policy, .. }, BindingTarget::Queue(_)) => {
+                    self.queues.extend(queue().map(|key| (key, policy)));
+                }
+                (Step::Taken { policy, crosses }, BindingTarget::Exchange(name)) => self.pass_on(name, policy, crosses),
+                (Step::Suspended, BindingTarget::Queue(_)) => self.suspended.extend(queue()),
+                (Step::Suspended | Step::Unreadable, _) => {}
+            }
+        }
+    }
+
+    /// What a matching binding does with the message, by its owner's permissions.
+    fn step(&mut self, stored: &StoredBinding, path: WhenFull, is_from_topic: bool) -> Step {
+        let catalog = self.catalog;
+        let binding = &*stored.binding;
+        let topic = self.message.keys.first().copied().unwrap_or_default();
+        let stated = binding.when_full().ok().flatten();
+        // The publishers of a topic wait only for a binding that asks for it, as for a subscription.
+        let is_from_0_3 = !stored.may_skip && !is_from_topic;
+        let wanted = match is_from_topic {
+            true => stated.unwrap_or(WhenFull::Skip),
+            false => stated.filter(|_| stored.may_skip).unwrap_or(WhenFull::Reject).max(path),
+        };
+        let can_cross = matches!(&binding.target, BindingTarget::Exchange(name) if self.crosses_at(name));
+        if !catalog.is_user(stored.owner) {
+            return Step::Taken { policy: wanted, crosses: can_cross };
+        }
+        let grants = self.grants.entry(stored.owner).or_insert_with(|| catalog.standing_grants(stored.owner));
+        let Some(grants) = grants else { return Step::Suspended };
+        // These permissions have no wildcards but a trailing one, so they take far less work than those on topics.
+        self.work.spend((grants.check_units(&binding.source) + grants.check_units(binding.target.name())) / 16);
+        self.work.spend(if is_from_topic || can_cross { grants.check_units(topic) } else { 0 });
+        let on_topic = |action| grants.allows(action, Kind::Topic, topic);
+        let manages = || {
+            is_from_0_3
+                || (grants.allows(Action::Manage, Kind::Exchange, &binding.source)
+                    && (!is_from_topic || on_topic(Action::Manage)))
+        };
+        match policy(may_bind(grants, binding), manages, wanted) {
+            None => Step::Suspended,
+            Some(_) if is_from_topic && !on_topic(Action::Subscribe) => Step::Unreadable,
+            Some(policy) => Step::Taken { policy, crosses: can_cross && on_topic(Action::Publish) },
+        }
+    }
+
+    /// Whether the message can reach its topic if it is passed to `exchange`.
+    fn crosses_at(&self, exchange: &str) -> bool {
+        exchange == TOPIC_EXCHANGE && self.message.entry == Entry::Published { may_cross: true }
+    }
+
+    fn may_publish_to_topic(&self, grants: &Grants) -> bool {
+        self.message.keys.first().is_some_and(|topic| grants.allows(Action::Publish, Kind::Topic, topic))
+    }
+
+    fn pass_on(&mut self, exchange: &str, path: WhenFull, crosses: bool) {
+        self.pending.extend(self.catalog.exchanges.find(self.message.namespace, exchange).map(|it| (it, path)));
+        self.crossing = self.crossing.into_iter().chain(crosses.then_some(path)).min();
+    }
+}
+
+/// What a matching binding does with a message.
+enum Step {
+    /// It passes the message on. With `crosses`, that also publishes it to its topic.
+    Taken { policy: WhenFull, crosses: bool },
+    /// Its owner could not add it now.
+    Suspended,
+    /// Its owner may not read the message's topic. Nothing is counted, which would reveal the traffic of that topic.
+    Unreadable,
+}
+
+/// Routes a message through `exchange`, or returns `None` if that does not exist. The empty name is the default exchange.
+///
+/// Also returns the policy of the path on which another exchange has passed the message to its topic, if one has.
+pub(super) fn find(catalog: &Catalog, exchange: &str, message: Message<'_>) -> Option<(Found, Option<WhenFull>)> {
+    let mut search = Search {
+        catalog,
+        message,
+        table: OnceCell::new(),
+        grants: FxHashMap::default(),
+        sender_grants: OnceCell::new(),
+        pending: Vec::new(),
+        queues: Vec::new(),
+        suspended: Vec::new(),
+        crossing: None,
+        work: WorkBudget::of(ROUTE_UNITS_MAX),
+    };
+    match exchange {
+        "" => search.visit_default(None, WhenFull::Reject),
+        name => search.start_at(catalog.exchanges.find(message.namespace, name)?),
+    }
+    let Search { queues, mut suspended, work, table, crossing, .. } = search;
+    if !catalog.rules().isolates_targets() {
+        suspended.clear();
+    }
+    let kind = if message.entry == Entry::DeadLettered { RouteKind::DeadLetter } else { RouteKind::Binding };
+    let reached = queues.into_iter().map(|(key, when_full)| Target::queue(key, kind, Some(when_full)));
+    let mut targets = Vec::from_iter(reached.chain(suspended.into_iter().map(|key| Target::queue(key, kind, None))));
+    merge(catalog, &mut targets);
+    let is_incomplete = work.is_spent() || targets.len() > FANOUT_MAX;
+    let found =
+        Found { targets, is_incomplete, units: work.spent(), reads_headers: table.get().is_some(), ..Found::default() };
+    Some((found, crossing))
+}
+
+/// Sorts targets by id, and keeps each once, with the least of its policies. So a queue gets one copy, however many routes match.
+pub(super) fn merge(catalog: &Catalog, targets: &mut Vec<Target>) {
+    targets.sort_unstable_by_key(|it| (catalog.destinations.get(it.key).id, it.policy.is_none(), it.policy, it.kind));
+    targets.dedup_by_key(|target| target.key);
+}

@@ -1,0 +1,128 @@
+//! Finds the targets of a message, on both sides of the crossing between topics and `amq.topic`.
+
+use restante_proto::limits::FANOUT_MAX;
+use restante_proto::messaging::sharing::WhenFull;
+use restante_proto::routing::headers::Envelope;
+use restante_proto::routing::{Rerouted, TOPIC_EXCHANGE, can_cross};
+use restante_proto::security::permission::{Action, Kind};
+use restante_proto::{NamespaceId, SendRejection};
+
+use super::bindings::{self, Entry, Message};
+use super::subscriptions;
+use super::targets::Found;
+use crate::catalog::objects::Catalog;
+use crate::entry::actor::{Acting, Principal};
+use crate::entry::work::WorkBudget;
+
+/// A message that is being routed.
+#[derive(Clone, Copy)]
+pub(crate) struct Routed<'a> {
+    pub namespace: NamespaceId,
+    pub sender: Principal,
+    /// The start of its content, with all headers. A publish to a topic needs them only if it [crosses](crosses_to_bindings).
+    pub head: &'a [u8],
+    pub is_at_most_once: bool,
+}
+
+fn crosses(catalog: &Catalog, namespace: NamespaceId) -> bool {
+    catalog.access.namespaces.get(&namespace).is_some_and(|it| it.record.crosses_topics)
+}
+
+/// Whether a publish to `topic` is matched against bindings too.
+#[inline]
+pub(crate) fn crosses_to_bindings(catalog: &Catalog, namespace: NamespaceId, topic: &str) -> bool {
+    let exchanges = &catalog.exchanges;
+    exchanges.binding_count() > 0
+        && exchanges.find(namespace, TOPIC_EXCHANGE).is_some_and(|it| exchanges.keys(it.id).is_some())
+        && crosses(catalog, namespace)
+        && can_cross(topic)
+}
+
+/// Whether the key of a binding to which `topic` crosses matches it. The answer is also `true` if `work` does not suffice.
+pub(crate) fn matches_binding(catalog: &Catalog, namespace: NamespaceId, topic: &str, work: &mut WorkBudget) -> bool {
+    let exchange =
+        crosses_to_bindings(catalog, namespace, topic).then(|| catalog.exchanges.find(namespace, TOPIC_EXCHANGE));
+    let keys = exchange.flatten().and_then(|exchange| catalog.exchanges.keys(exchange.id));
+    keys.is_some_and(|keys| keys.matching(topic, work).next().is_some() || work.is_spent())
+}
+
+/// The targets of a publish to `topic`, or of a broadcast for `None`.
+pub(crate) fn for_topic(catalog: &mut Catalog, topic: Option<&str>, routed: Routed<'_>) -> Found {
+    let Routed { namespace, sender, head, is_at_most_once } = routed;
+    let mut found = subscriptions::find(catalog, namespace, topic, sender, is_at_most_once);
+    if let Some(topic) = topic.filter(|topic| crosses_to_bindings(catalog, namespace, topic)) {
+        let message = Message { namespace, entry: Entry::FromTopic, keys: &[topic], head, sender: Some(sender) };
+        if let Some((bound, _)) = bindings::find(catalog, TOPIC_EXCHANGE, message) {
+            found.reads_headers = bound.reads_headers;
+            add_crossed(catalog, &mut found, bound);
+        }
+    }
+    found
+}
+
+/// The targets of a publish by `acting` to an exchange. The empty name is the default exchange.
+pub(crate) fn for_exchange(
+    catalog: &mut Catalog,
+    exchange: &str,
+    acting: &Acting,
+    routed: Routed<'_>,
+) -> Result<Found, SendRejection> {
+    let Routed { namespace, sender, head, is_at_most_once } = routed;
+    if catalog.exchanges.find(namespace, exchange).and_then(|it| it.stored).is_some_and(|it| it.declaration.internal) {
+        return Err(SendRejection::InternalExchange);
+    }
+    let keys = Vec::from_iter(Envelope::of(head).keys());
+    let topic = keys.first().copied().unwrap_or_default();
+    let may_cross = !exchange.is_empty() && crosses(catalog, namespace) && can_cross(topic);
+    let message = Message { namespace, entry: Entry::Published { may_cross }, keys: &keys, head, sender: Some(sender) };
+    let (mut found, mut crossing) = bindings::find(catalog, exchange, message).ok_or(SendRejection::NoSuchExchange)?;
+    if may_cross && exchange == TOPIC_EXCHANGE {
+        let grants = catalog.access.grants_of_actor(&acting.actor);
+        found.units += grants.check_units(topic);
+        crossing = grants.allows(Action::Publish, Kind::Topic, topic).then_some(WhenFull::Reject);
+    }
+    if let Some(path) = crossing.filter(|_| !found.is_incomplete) {
+        let mut subscribed = subscriptions::find(catalog, namespace, Some(topic), sender, is_at_most_once);
+        for policy in subscribed.targets.iter_mut().filter_map(|target| target.policy.as_mut()) {
+            policy.when_full = policy.when_full.max(path);
+        }
+        found.has_crossed = true;
+        found.logs = std::mem::take(&mut subscribed.logs);
+        add_crossed(catalog, &mut found, subscribed);
+    }
+    Ok(found)
+}
+
+/// Adds the targets from the other side of the crossing. What exceeds the limits on fan-out is omitted, because the routes there must
+/// not get a publish rejected that would pass without them.
+fn add_crossed(catalog: &Catalog, found: &mut Found, mut crossed: Found) {
+    let matched = crossed.targets.len();
+    crossed.targets.truncate(FANOUT_MAX.saturating_sub(found.targets.len()));
+    found.omitted += (matched - crossed.targets.len()).max(crossed.is_incomplete.into()) + crossed.omitted;
+    found.units += crossed.units;
+    if !crossed.targets.is_empty() {
+        found.targets.append(&mut crossed.targets);
+        bindings::merge(catalog, &mut found.targets);
+    }
+}
+
+/// The targets of a dead letter with this `route`, or `None` if its exchange does not exist. It never crosses to a topic.
+pub(crate) fn for_dead_letter(
+    catalog: &Catalog,
+    namespace: NamespaceId,
+    route: &Rerouted,
+    (sender, head): (Option<Principal>, &[u8]),
+) -> Option<Found> {
+    let copy_keys = Envelope::of(head).copy_keys.into_iter().filter(|_| route.has_copies);
+    let keys = Vec::from_iter([route.routing_key.as_str()].into_iter().chain(copy_keys));
+    let find = |keys| {
+        let message = Message { namespace, entry: Entry::DeadLettered, keys, head, sender };
+        bindings::find(catalog, &route.exchange, message).map(|(found, _)| found)
+    };
+    let found = find(&keys)?;
+    if found.is_incomplete && keys.len() > 1 && catalog.rules().parks_dead_letters() {
+        // The sender has chosen the further keys, so they must not hold up the dead letters behind this one.
+        return find(&keys[..1]).map(|first| Found { units: first.units + found.units, omitted: 1, ..first });
+    }
+    Some(found)
+}

@@ -1,0 +1,184 @@
+//! Matches a topic against subscriptions.
+
+use restante_proto::NamespaceId;
+use restante_proto::limits::{FANOUT_MAX, FANOUT_PER_USER_MAX};
+use restante_proto::messaging::sharing::WhenFull;
+use restante_proto::routing::RouteKind;
+use restante_proto::security::permission::{Action, Delivery, DeliveryClass, Grants, Kind, TopicRights};
+use rustc_hash::FxHashMap;
+
+use super::permissions::policy;
+use super::targets::{Found, Target};
+use crate::catalog::destination::{Destination, Role};
+use crate::catalog::messaging::topics::{Policy, Subscribed};
+use crate::catalog::objects::Catalog;
+use crate::entry::actor::Principal;
+use crate::index::log::LogId;
+
+/// The units of work that it takes to fill in the placeholders of a pattern.
+const FILL_UNITS: u64 = 4;
+
+/// The permission checks of one publish. The subscribers of a user share a check, unless the topic contains their client ids.
+pub(crate) struct PublishChecks<'a> {
+    catalog: &'a Catalog,
+    topic: &'a str,
+    depends_on_client_id: FxHashMap<Principal, bool>,
+    known: FxHashMap<(Principal, DeliveryClass), TopicRights>,
+    /// The work so far, which the caller must charge to its budget.
+    pub units: u64,
+}
+
+impl<'a> PublishChecks<'a> {
+    pub fn new(catalog: &'a Catalog, topic: &'a str) -> Self {
+        Self { catalog, topic, depends_on_client_id: FxHashMap::default(), known: FxHashMap::default(), units: 0 }
+    }
+
+    /// The policy with which a subscription of the destination at `key` receives the topic, or `None` if it is suspended.
+    pub fn policy(&mut self, subscribed: &Subscribed, key: u32) -> Option<WhenFull> {
+        let catalog = self.catalog;
+        let subscriber = catalog.destinations.get(key);
+        let own = policy_of_first_owner(catalog, subscribed, subscriber, |owner, log| self.rights(owner, log));
+        if subscribed.co_owners.is_none() || own == Some(subscribed.when_full) {
+            return own;
+        }
+        let others = co_owner_grants(catalog, subscribed, subscriber).filter_map(|grants| {
+            self.units += FILL_UNITS + 2 * grants.check_units(self.topic);
+            let allows = |action| grants.allows(action, Kind::Topic, self.topic);
+            policy(allows(Action::Subscribe), || allows(Action::Manage), subscribed.when_full)
+        });
+        others.chain(own).min()
+    }
+
+    fn rights(&mut self, owner: Principal, log: LogId) -> Option<TopicRights> {
+        let catalog = self.catalog;
+        let access = &self.catalog.access;
+        let actor = catalog.standing_actor(owner)?;
+        let Some(subject) = &actor.subject else { return Some(TopicRights::ALL) };
+        let depends = *self.depends_on_client_id.entry(owner).or_insert_with(|| access.depends_on_client_id(actor));
+        self.units += u64::from(depends);
+        let delivery = Delivery::new(self.topic, if depends { catalog.session_name_at(log) } else { None });
+        let mut check = || {
+            let mut filled = 0;
+            let rights = delivery.rights(actor.namespace, subject, access.permissions_of(subject), &mut filled);
+            self.units += access.permission_count(actor) + filled * FILL_UNITS;
+            rights
+        };
+        Some(match delivery.class() {
+            Some(class) => *self.known.entry((owner, class)).or_insert_with(check),
+            None => check(),
+        })
+    }
+}
+
+/// The policy with which a subscription receives topics on which its first owner has `rights`, or `None` if it may not. That of a
+/// shared group acts for whichever member may do most.
+fn policy_of_first_owner(
+    catalog: &Catalog,
+    subscribed: &Subscribed,
+    subscriber: &Destination,
+    mut rights: impl FnMut(Principal, LogId) -> Option<TopicRights>,
+) -> Option<WhenFull> {
+    // Without authentication there is nothing to check, and this runs for every subscriber of every publish.
+    if subscriber.role != Role::Queue && !catalog.is_user(subscribed.by) {
+        return Some(subscribed.when_full);
+    }
+    let mut of = |(owner, log)| {
+        let allowed = rights(owner, log)?;
+        policy(allowed.subscribes, || allowed.manages, subscribed.when_full)
+    };
+    if subscriber.role == Role::Queue
+        && !catalog.is_user(subscribed.by)
+        && let Some(members) = catalog.sessions.owners_in_group(subscriber.namespace, &subscriber.name)
+    {
+        let mut policies = members.filter_map(of).peekable();
+        let first = *policies.peek()?;
+        return policies.find(|policy| *policy == subscribed.when_full).or(Some(first));
+    }
+    of((subscribed.by, subscriber.log_id()))
+}
+
+/// The permissions of the further owners of a subscription, within the session of its subscriber if that has one.
+fn co_owner_grants<'a>(
+    catalog: &'a Catalog,
+    subscribed: &'a Subscribed,
+    subscriber: &'a Destination,
+) -> impl Iterator<Item = Grants> {
+    let current = subscribed.co_owners().iter().filter(|actor| catalog.is_current(actor));
+    current.map(|actor| catalog.access.grants_of_actor(actor).in_session(catalog.session_name_at(subscriber.log_id())))
+}
+
+impl Catalog {
+    pub(in crate::catalog) fn session_name_at(&self, log: LogId) -> Option<&str> {
+        let client = self.sessions.by_log.get(&log).and_then(|_| self.owner_of(log));
+        client.map(|key| self.destinations.get(key).name.as_str())
+    }
+
+    /// Whether no owner of a subscription to `filter` may read it. For a session, that means none of its topics.
+    pub(crate) fn is_suspended(&self, subscribed: &Subscribed, subscriber: &Destination, filter: &str) -> bool {
+        let grants_at = |owner, log| Some(self.standing_grants(owner)?.in_session(self.session_name_at(log)));
+        let reads_all = |grants: Grants| grants.allows(Action::Subscribe, Kind::Topic, filter);
+        let reads_a_part =
+            || grants_at(subscribed.by, subscriber.log_id()).is_some_and(|it| it.may_subscribe_within(filter));
+        // Whether the subscription may reject publishes is of no interest here.
+        let rights = |owner, log| Some(TopicRights { subscribes: reads_all(grants_at(owner, log)?), manages: true });
+        policy_of_first_owner(self, subscribed, subscriber, rights).is_none()
+            && !co_owner_grants(self, subscribed, subscriber).any(reads_all)
+            && !(self.sessions.by_log.contains_key(&subscriber.log_id()) && reads_a_part())
+    }
+}
+
+/// The subscribers and the logs of a topic, or all clients for `None`, for a message of `sender`. If any is offline, the accounts
+/// are measured.
+pub(super) fn find(
+    catalog: &mut Catalog,
+    namespace: NamespaceId,
+    topic: Option<&str>,
+    sender: Principal,
+    is_at_most_once: bool,
+) -> Found {
+    let matches = topic.map(|topic| (topic, catalog.topics.matches(namespace, topic)));
+    let (mut subscribers, lookups, units) = match matches {
+        Some((topic, matches)) => {
+            let mut checks = PublishChecks::new(catalog, topic);
+            let (subscribers, lookups) = matches.recipients(|subscribed, key| match checks.policy(subscribed, key) {
+                Some(when_full) => catalog.feed_policy(key, subscribed.feed, when_full, is_at_most_once).map(Some),
+                // A session's filter may reach beyond its permissions, and its counters must not reveal the other topics.
+                None => catalog.session(key).is_none().then_some(None),
+            });
+            (subscribers, lookups, matches.units + checks.units)
+        }
+        None => {
+            let policy = |key| Policy { is_offline: catalog.is_offline(key), when_full: WhenFull::Skip };
+            let clients = catalog.destinations.names(namespace).oldest_clients();
+            let clients: Vec<_> = clients.map(|key| (key, Some(policy(key)))).collect();
+            let lookups = clients.len();
+            (clients, lookups, lookups as u64 / 2)
+        }
+    };
+    if subscribers.iter().any(|(_, policy)| policy.is_some_and(|it| it.is_offline)) {
+        catalog.measure();
+    }
+    let matched = subscribers.len();
+    if matched > FANOUT_MAX {
+        // One user's subscribers must not get the messages of the others rejected.
+        let mut allowances = FxHashMap::default();
+        subscribers.retain(|(key, policy)| {
+            let owner = catalog.destinations.get(*key).account;
+            let is_limited = || owner != sender && catalog.has_share(owner);
+            let left =
+                allowances.entry(owner).or_insert_with(|| if is_limited() { FANOUT_PER_USER_MAX } else { matched });
+            policy.is_some_and(|it| it.when_full == WhenFull::Reject)
+                || left.checked_sub(1).map(|rest| *left = rest).is_some()
+        });
+    }
+    let omitted = matched - subscribers.len();
+    let targets = subscribers.into_iter().map(|(key, policy)| Target { key, kind: RouteKind::Subscription, policy });
+    Found {
+        targets: targets.collect(),
+        logs: topic.map_or_else(Vec::new, |name| catalog.destinations.logs_of_topic(namespace, name)),
+        omitted,
+        lookups,
+        units,
+        ..Found::default()
+    }
+}

@@ -1,0 +1,206 @@
+//! The targets that routes have matched, and what happens at one that is full.
+
+use restante_proto::messaging::sharing::WhenFull;
+use restante_proto::routing::RouteKind;
+use restante_proto::routing::headers;
+use rustc_hash::FxHashSet;
+
+use crate::catalog::amqp::lengths::Admission;
+use crate::catalog::destination::counted_bytes;
+use crate::catalog::messaging::topics::Policy;
+use crate::catalog::objects::Catalog;
+
+/// An inbox or a queue that a route leads to.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Target {
+    pub key: u32,
+    /// The kind of the route whose policy applies.
+    pub kind: RouteKind,
+    /// `None` if all routes to it are suspended.
+    pub policy: Option<Policy>,
+}
+
+/// The capacity that a message needs in one target.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Load {
+    /// What it counts against quotas without the fixed overhead, in bytes.
+    pub bytes: u64,
+    /// What it counts against the length limit of a declared queue, in bytes.
+    pub payload_bytes: u64,
+    /// The slots and bytes that its command takes in the target besides the message.
+    pub extra: (u64, u64),
+    /// Whether it takes the place of a message that its command acks.
+    pub replaces: bool,
+    /// Whether it is a dead letter that has been in the target before.
+    pub returns: bool,
+}
+
+impl Load {
+    /// The load of one message, whose topic counts `topic_bytes` bytes.
+    pub fn of(content: &[u8], topic_bytes: u64) -> Self {
+        let payload_bytes = content.len().saturating_sub(headers::head(content).len()) as u64;
+        Self { bytes: content.len() as u64 + topic_bytes, payload_bytes, ..Self::default() }
+    }
+
+    /// Whether the destination at `key` cannot take it, even by dropping older messages.
+    #[inline]
+    pub fn overfills(self, catalog: &Catalog, key: u32) -> bool {
+        !self.replaces && catalog.is_full(key, self.bytes + self.extra.1, self.extra.0)
+    }
+}
+
+/// What happens to the copy for one target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Deliver,
+    /// The target is at its length limit, and passes the copy on to its dead-letter exchange.
+    DeadLetter,
+    /// The target is full, and misses the copy.
+    Skip,
+    /// The target misses the copy, because no owner of a route to it has the permission.
+    Suspended,
+    /// The target is full, and the message must wait for it.
+    Wait,
+}
+
+impl Target {
+    /// The target of a binding or of a dead-letter route.
+    pub fn queue(key: u32, kind: RouteKind, when_full: Option<WhenFull>) -> Self {
+        Self { key, kind, policy: when_full.map(|when_full| Policy { is_offline: false, when_full }) }
+    }
+
+    /// Whether publishers wait while it is full.
+    pub fn holds_up_publishers(self) -> bool {
+        self.policy.is_some_and(|policy| policy.when_full == WhenFull::Reject)
+    }
+
+    /// Decides on its copy. If it is an offline session, the accounts must be measured.
+    #[inline]
+    pub fn verdict(self, catalog: &Catalog, load: Load) -> Verdict {
+        let Self { key, kind, policy } = self;
+        let Some(Policy { is_offline, when_full }) = policy else { return Verdict::Suspended };
+        let admission = match kind {
+            RouteKind::Subscription => {
+                let exceeds_quota = is_offline && !catalog.fits_offline(key, counted_bytes(1, load.bytes), 0);
+                if exceeds_quota || load.overfills(catalog, key) { Admission::Full } else { Admission::Accept }
+            }
+            RouteKind::Binding => {
+                let is_full = !load.replaces && catalog.is_at_quota(key, load.bytes + load.extra.1, load.extra.0);
+                catalog.admission_by_length(key, load.payload_bytes, is_full)
+            }
+            RouteKind::DeadLetter => {
+                let is_full = catalog.is_full_for_letter(key, load.bytes, load.returns);
+                catalog.admission_by_length(key, load.payload_bytes, is_full)
+            }
+        };
+        match (admission, when_full) {
+            (Admission::Accept, _) => Verdict::Deliver,
+            (Admission::DeadLetter, _) => Verdict::DeadLetter,
+            // A length limit asks for a nack, as in RabbitMQ. A dead letter has no publisher who could get one.
+            (Admission::Refuse, _) if kind != RouteKind::DeadLetter => Verdict::Skip,
+            (Admission::Refuse | Admission::Full, WhenFull::Skip) => Verdict::Skip,
+            (Admission::Refuse | Admission::Full, WhenFull::Reject) => Verdict::Wait,
+        }
+    }
+}
+
+/// The targets of one message.
+#[derive(Default)]
+pub(crate) struct Found {
+    /// Each once, in the order of their ids.
+    pub targets: Vec<Target>,
+    /// The logs that retain the topic.
+    pub logs: Vec<u32>,
+    /// Whether a message from an exchange is also published to the topic that its routing key names.
+    pub has_crossed: bool,
+    /// Number of targets that are left out because of the limits on fan-out. A search that was cut short counts as one.
+    pub omitted: usize,
+    /// Whether the search of an exchange was cut short.
+    pub is_incomplete: bool,
+    /// Whether the result depends on other headers than the routing keys.
+    pub reads_headers: bool,
+    /// The work that it took to find them, which the caller must charge to its budget.
+    pub units: u64,
+    /// The same work as 0.2 counts it.
+    pub lookups: usize,
+}
+
+impl Found {
+    /// Whether no log and no route that is in effect has matched.
+    pub fn is_unroutable(&self) -> bool {
+        self.logs.is_empty() && self.targets.iter().all(|target| target.policy.is_none())
+    }
+
+    /// Decides on all copies. `load` is given the key of each target. Returns `None` if the message must wait.
+    pub fn plan(&self, catalog: &Catalog, load: impl Fn(u32) -> Load) -> Option<Route> {
+        let mut route = Route::to_logs_of(self);
+        for target in &self.targets {
+            match target.verdict(catalog, load(target.key)) {
+                Verdict::Wait => return None,
+                verdict => route.add(*target, verdict),
+            }
+        }
+        Some(route)
+    }
+}
+
+/// The keys of the destinations that a send affects.
+#[derive(Default)]
+pub(crate) struct Route {
+    /// The inboxes and queues that get a copy, in the order of their ids.
+    pub recipients: Vec<u32>,
+    /// The subscribers among them that would reject a publish instead of skipping it.
+    pub rejecting: FxHashSet<u32>,
+    /// The offline sessions among the recipients.
+    pub offline: Vec<u32>,
+    /// The recipients that pass their copy on to their dead-letter exchange at once.
+    pub dead_lettering: Vec<u32>,
+    /// Those that get none because they are full, or their routes are suspended.
+    pub skipped: Vec<u32>,
+    /// Number of those that are suspended or offline. A publisher gets no nack for them, because sending again would not help.
+    pub excused: usize,
+    /// Number of further subscribers that get none because of the fan-out limit.
+    pub omitted: usize,
+    /// The logs that retain the topic. A publish ack has the offset in the last one.
+    pub logs: Vec<u32>,
+    /// See [`Found::reads_headers`].
+    pub reads_headers: bool,
+}
+
+impl Route {
+    /// A route without recipients so far.
+    pub fn to_logs_of(found: &Found) -> Self {
+        Self { logs: found.logs.clone(), omitted: found.omitted, reads_headers: found.reads_headers, ..Self::default() }
+    }
+
+    /// Adds a target. [`Verdict::Wait`] makes it exceed its limits, for a message that can no longer be rejected.
+    #[inline]
+    pub fn add(&mut self, target: Target, verdict: Verdict) {
+        let key = target.key;
+        let is_offline = target.policy.is_some_and(|policy| policy.is_offline);
+        if let Verdict::Skip | Verdict::Suspended = verdict {
+            self.excused += usize::from(is_offline || verdict == Verdict::Suspended);
+            return self.skipped.push(key);
+        }
+        self.recipients.push(key);
+        self.offline.extend(is_offline.then_some(key));
+        self.rejecting.extend(target.holds_up_publishers().then_some(key));
+        self.dead_lettering.extend((verdict == Verdict::DeadLetter).then_some(key));
+    }
+
+    /// Skips a destination that has been taken out of the recipients.
+    pub fn skip(&mut self, key: u32) {
+        self.dead_lettering.retain(|other| *other != key);
+        self.skipped.push(key);
+    }
+
+    /// Number of subscribers that get no copy.
+    pub fn missed(&self) -> u32 {
+        u32::try_from(self.skipped.len() + self.omitted).unwrap_or(u32::MAX)
+    }
+
+    /// Number of full targets for which an AMQP publisher gets a nack.
+    pub fn refused(&self) -> u32 {
+        (self.skipped.len() - self.excused + self.dead_lettering.len()) as u32
+    }
+}
