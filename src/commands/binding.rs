@@ -71,7 +71,7 @@ struct Definition {
     /// The routing key. In a topic exchange, * stands for one word and # for any number
     #[arg(long, value_name = "KEY", default_value = "", value_parser = values::routing_key)]
     key: String,
-    /// For a headers exchange: a header to match, or x-match; can be repeated. 7 is an integer, and '"7"' a string
+    /// x-when-full=skip or reject, or for a headers exchange a header to match or x-match; can be repeated. 7 is an integer, and '"7"' a string
     #[arg(long = "argument", value_name = "NAME=VALUE", value_parser = values::argument)]
     arguments: Vec<(String, Value)>,
     #[command(flatten)]

@@ -131,7 +131,9 @@ impl Namespace {
                 ("created namespace", name)
             }
             Command::Set(change @ Change { name, .. }) => {
-                access.set_quotas(name, &change.quotas()).await.context(cannot("change", name))?;
+                if !change.quotas().is_empty() {
+                    access.set_quotas(name, &change.quotas()).await.context(cannot("change", name))?;
+                }
                 change.set_crossing(access).await?;
                 ("changed namespace", name)
             }

@@ -195,6 +195,14 @@ impl Target {
         for warning in info.schedule.timing.warnings() {
             print_stderr(&format!("warning: {}", printable(&warning)));
         }
+        if info.schedule == schedule && info.owners.iter().any(|owner| !owner.is_active) {
+            print_stderr(&format!(
+                "note: its owners are {}. It does not send for an inactive one, who is disabled, lacks the permission, or has not run \
+                 `restante schedule adopt {}` since an edit",
+                ObjectOwner::list(&info.owners),
+                info.name
+            ));
+        }
         if info.schedule != schedule {
             print_stderr(
                 "warning: this repeats a definition that a release or another user has replaced, so theirs stays; \

@@ -13,7 +13,7 @@ use crate::commands::{login, usage};
 use crate::common::confirm::Confirm;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
-use crate::common::output::{Output, counted, joined, printable};
+use crate::common::output::{Output, counted, joined, print_stderr, printable};
 use crate::common::table::{Align, render};
 use crate::common::values::strs;
 use crate::common::{secrets, stats};
@@ -267,8 +267,9 @@ impl User {
                     let lost: Vec<_> =
                         password.into_iter().chain((tokens > 0).then(|| counted(tokens, "token"))).collect();
                     let revoked = (!lost.is_empty()).then(|| format!("revoke {}", lost.join(" and ")));
-                    let ended =
-                        ends_with_user(client, name, hand_over_to.is_some()).await.context(cannot("delete", name))?;
+                    let ended = ends_with_user(client, name, hand_over_to.is_some() || !stopped.is_empty())
+                        .await
+                        .context(cannot("delete", name))?;
                     let stops = (!stopped.is_empty())
                         .then(|| format!("stop these, unless you pass --hand-over-to USER:{}", bullets(&stopped)));
                     Ok(revoked
@@ -277,6 +278,7 @@ impl User {
                         .chain(stops)
                         .reduce(|revoked, ended| format!("{revoked}, and {ended}")))
                 };
+                let ended = ends_with_user(client, name, true).await.context(cannot("delete", name))?;
                 confirm.ask(format!("deleting user {name}"), effect).await?;
                 if let Some(to) = hand_over_to {
                     access.hand_over(name, to).await.context(cannot("hand over the objects of", name))?;
@@ -287,6 +289,9 @@ impl User {
                     None if stopped.is_empty() => format!("deleted user {name}"),
                     None => format!("deleted user {name}; these have stopped:{}", bullets(&stopped)),
                 };
+                if let Some(ended) = ended {
+                    print_stderr(&format!("note: deleting {name} had to {ended}, which cannot be handed over"));
+                }
                 self.report("deleted", name, text)
             }
         }
@@ -331,15 +336,14 @@ fn list_objects(user: &Name, objects: &[Ownership]) -> String {
 }
 
 /// Describes what deleting the stored user `name` ends, as in `end 1 session, 2 subscriptions`.
-async fn ends_with_user(client: &Client, name: &Name, hands_over: bool) -> Result<Option<String>, Failure> {
+async fn ends_with_user(client: &Client, name: &Name, omits_shared: bool) -> Result<Option<String>, Failure> {
     let own = client.accounts().await?.into_iter().filter(|account| {
         !account.is_deleted
             && account.user.as_ref().is_some_and(|it| it.name == *name && it.id.is_some() && !it.is_foreign)
     });
     let kinds = own.flat_map(|account| account.usage.kinds).filter(|held| held.kind.ends_with_user());
-    let is_handed_over =
-        |kind| matches!(kind, Resource::Subscriptions | Resource::Schedules | Resource::DeadLetterRoutes);
-    let kinds = kinds.filter(|held| !(hands_over && is_handed_over(held.kind)));
+    let is_shared = |kind| matches!(kind, Resource::Subscriptions | Resource::Schedules | Resource::DeadLetterRoutes);
+    let kinds = kinds.filter(|held| !(omits_shared && is_shared(held.kind)));
     let ended: Vec<_> = kinds.map(|held| usage::amount(held.count, held.kind)).collect();
     Ok((!ended.is_empty()).then(|| format!("end {}", joined(&ended))))
 }

@@ -35,7 +35,7 @@ pub(crate) fn describe_administration(command: &Command<'_>) -> Option<String> {
             format!("delete {} {} of {owner}", if key.is_some() { "one of the" } else { "all" }, resource.name())
         }
         Operation::Purge(address) => format!("purge {address}"),
-        Operation::UpdateQueue { queue, settings } => format!("update queue {queue}: {settings:?}"),
+        Operation::UpdateQueue { queue, settings } => format!("update queue {queue}: {}", describe_settings(settings)),
         Operation::PauseQueue { queue, duration_ms } => format!("pause queue {queue} for {duration_ms} ms"),
         Operation::DeleteQueue { queue } => format!("delete queue {queue}"),
         Operation::DeleteMessage { queue, offset, .. } => format!("delete message {} of queue {queue}", offset.0),
@@ -59,12 +59,20 @@ pub(crate) fn describe_administration(command: &Command<'_>) -> Option<String> {
         Operation::Unsubscribe { subscriber, filter } => format!("unsubscribe {subscriber} from {filter}"),
         Operation::DeleteTopic { topic } => format!("delete topic {topic}"),
         Operation::SetRetention { topic, retention: None } => format!("delete the retained messages of topic {topic}"),
-        Operation::SetRetention { topic, retention: Some(it) } => format!("set the retention of topic {topic}: {it:?}"),
+        Operation::SetRetention { topic, retention: Some(it) } => {
+            format!("set the retention of topic {topic}: {}", describe_settings(it))
+        }
         Operation::DeleteLastValues { filter } => format!("delete the last values of {filter}"),
-        Operation::MoveCursor { topic, name, to } => format!("move cursor {name} of topic {topic} to {to:?}"),
+        Operation::MoveCursor { topic, name, to } => {
+            format!("move cursor {name} of topic {topic} to {}", describe_settings(to))
+        }
         Operation::DeleteCursor { topic, name } => format!("delete cursor {name} of topic {topic}"),
-        Operation::SetInbox { client, settings } => format!("update the inbox of {client}: {settings:?}"),
-        Operation::UpdateInboxRetry { client, settings } => format!("update the inbox of {client}: {settings:?}"),
+        Operation::SetInbox { client, settings } => {
+            format!("update the inbox of {client}: {}", describe_settings(settings))
+        }
+        Operation::UpdateInboxRetry { client, settings } => {
+            format!("update the inbox of {client}: {}", describe_settings(settings))
+        }
         Operation::Deregister { name, .. } if is_reply_name(name) => return None,
         Operation::Deregister { name, .. } => format!("deregister client {name}"),
         Operation::EndSession { client } => format!("end the session of {client}"),
@@ -166,11 +174,25 @@ pub(crate) fn describe(change: &AccessChange) -> String {
             TokenKind::Ticket(_) => format!("create ticket {}", hash.id()),
         },
         AccessChange::SetTopicCrossing { namespace, enabled } => {
-            format!("update namespace {namespace}: crosses_topics={enabled}")
+            format!("update namespace {namespace}: cross_topics={enabled}")
         }
         AccessChange::HandOver { from, to, objects } => format!("hand {} from user {from} to user {to}", list(objects)),
         AccessChange::InstallAdminToken { hash } => format!("install admin token {}", hash.id()),
     }
+}
+
+/// Describes settings as `name=value` pairs, by the names of their fields or variants.
+fn describe_settings(settings: &impl serde::Serialize) -> String {
+    use serde_json::Value;
+    fn pairs(name: &str, value: &Value) -> Vec<String> {
+        match value {
+            Value::Array(items) => items.iter().flat_map(|item| pairs(name, item)).collect(),
+            Value::Object(members) => members.iter().flat_map(|(name, value)| pairs(name, value)).collect(),
+            value if name.is_empty() => vec![value.to_string()],
+            value => vec![format!("{}={value}", heck::AsSnakeCase(name))],
+        }
+    }
+    pairs("", &serde_json::to_value(settings).unwrap_or_default()).join(" ")
 }
 
 /// Describes a limit as `name=value`, or as `name=none` if there is no limit.

@@ -550,7 +550,10 @@ impl Model {
     /// Whether none of the users who chose a dead-letter queue may still move messages there.
     pub fn is_route_suspended(&self, of: &Destination) -> bool {
         of.routed_by.as_ref().filter(|_| of.retry().dead_letter_queue.is_some()).is_some_and(|by| {
-            !self.acting_for((by, &of.route_co_owners, &[])).iter().any(|it| self.may_use_dead_letter_queue(it, of))
+            !self
+                .acting_for((by, &of.route_co_owners, &of.route_editors))
+                .iter()
+                .any(|it| self.may_use_dead_letter_queue(it, of))
         })
     }
 

@@ -138,7 +138,7 @@ fn lines(queue: &json::AmqpQueue) -> Vec<(&'static str, String)> {
             let full = Vec::from_iter(queue.waiting_for.iter().map(|(name, count)| format!("{name} ({count})")));
             let reason = match full.is_empty() {
                 true => "a target may be full, or a permission missing".to_owned(),
-                false => format!("full: {}", joined(&full)),
+                false => format!("waiting for {}", joined(&full)),
             };
             ("unrouted", format!("{}; {reason}", counted(waiting, "dead letter")))
         }),

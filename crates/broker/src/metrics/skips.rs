@@ -21,6 +21,8 @@ pub(crate) struct SkippedTarget {
     pub namespace: NamespaceId,
     pub name: Name,
     pub is_queue: bool,
+    /// Whether its routes are suspended. Otherwise it is full.
+    pub is_suspended: bool,
 }
 
 /// Counts skipped messages, and remembers some of their targets for the status.

@@ -199,23 +199,40 @@ fn offline_session_full(name: &Name, is_group: bool, namespace: Holder<'_>) -> P
     problem(Severity::Info, "offline_session_full", None, message, action)
 }
 
-fn messages_skipped(SkippedTarget { name, is_queue, .. }: &SkippedTarget, namespace: Holder<'_>) -> Problem {
+fn messages_skipped(
+    SkippedTarget { name, is_queue, is_suspended, .. }: &SkippedTarget,
+    namespace: Holder<'_>,
+) -> Problem {
     let kind = if *is_queue { "queue" } else { "inbox" };
-    let message = format!("the {kind} {name} in {} has missed messages in the last minute", namespace.name());
-    let action = format!(
-        "It is full, or a subscription or a binding that leads to it is suspended; see `restante {kind} show {name}{}`. Consume \
-         faster or raise its limits. Someone who may manage the source can make publishers wait instead.",
-        namespace.namespace_flag()
-    );
+    let flag = namespace.namespace_flag();
+    let (reason, action) = match is_suspended {
+        true => (
+            "a subscription or a binding is suspended",
+            format!(
+                "No owner of that route is enabled and has its permissions. `restante {kind} subscriptions {name}{flag}` and \
+                 `restante binding list{flag}` show the owners. Repeat the route as a user who has them."
+            ),
+        ),
+        false => (
+            "it is full",
+            format!(
+                "Consume faster, or raise its limits; see `restante {kind} show {name}{flag}`. Someone who may manage the topic or \
+                 the exchange can make publishers wait instead."
+            ),
+        ),
+    };
+    let message =
+        format!("the {kind} {name} in {} has missed messages in the last minute, because {reason}", namespace.name());
     problem(Severity::Warning, "messages_skipped", None, message, action)
 }
 
 fn dead_letters_waiting(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
     let Summary { name, parked_dead_letters: count, .. } = queue;
-    let message = format!("{count} dead letters of the queue {name} in {} wait for a full queue", namespace.name());
+    let message =
+        format!("{count} dead letters of the queue {name} in {} wait for a full or forbidden queue", namespace.name());
     let action = format!(
-        "They count against the limits of {name}. `restante queue show {name}{}` names the full queues: consume from those, or \
-         raise their limits.",
+        "They count against the limits of {name}. `restante queue show {name}{}` names those queues. Consume from them, raise \
+         their limits, or let an owner of the route send to them.",
         namespace.namespace_flag()
     );
     problem(Severity::Warning, "dead_letters_waiting", None, message, action)
@@ -388,15 +405,20 @@ impl Findings {
             .filter(|(kind, used, _)| kind.is_some() || *used >= named_from)
             .for_each(|amount| self.check(holder, amount));
         for (count, what, kind) in [
-            (account.suspended_objects, "subscriptions or dead-letter routes", Resource::Subscriptions.name()),
+            (
+                account.suspended_objects,
+                "subscriptions, bindings or dead-letter routes",
+                Resource::Subscriptions.name(),
+            ),
             (account.suspended_messages, "delayed messages", Resource::DelayedMessages.name()),
         ] {
             if count > 0 {
                 self.add(holder, || {
                     let message =
-                        format!("{} has suspended {what} ({count}), because it lacks their permissions", holder.name());
+                        format!("{} has suspended {what} ({count}), because it is disabled or lacks their permissions", holder.name());
                     let action = format!(
-                        "Give the permissions back; a user of an identity provider must log in again. Or find them with \
+                        "Enable it, or give the permissions back; a user of an identity provider must log in again. Or keep them \
+                         working with `restante user hand-over`. Or find them with \
                          `restante usage list {kind}{}`, and delete them.",
                         holder.namespace_flag()
                     );

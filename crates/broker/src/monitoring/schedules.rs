@@ -19,6 +19,15 @@ pub(super) fn is_reported(stop: ScheduleStop<'_>, step: &mut ScanStep) -> bool {
 /// The problem of the schedule `name`. `namespace` describes its namespace, and `flag` selects that in a command.
 pub(super) fn describe(name: &Name, stop: ScheduleStop<'_>, namespace: &str, flag: &str) -> Problem {
     let (severity, code, what, action) = match stop {
+        ScheduleStop::Blocked(restante_proto::SendRejection::PermissionDenied) => (
+            Severity::Warning,
+            "schedule_blocked",
+            "is blocked: none of the owners who have stated its message is enabled and has the permission to send it".to_owned(),
+            format!(
+                "`restante schedule show {name}{flag}` lists its owners. One who may send it can take it on with `restante schedule \
+                 adopt {name}{flag}`."
+            ),
+        ),
         ScheduleStop::Blocked(reason) => (
             Severity::Warning,
             "schedule_blocked",

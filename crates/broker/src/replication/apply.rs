@@ -42,8 +42,13 @@ impl EffectRouter {
         {
             self.latency.lock().get_or_insert(latency);
         }
-        if let Effect::TargetSkipped { namespace, name, is_queue, is_offline, messages } = effect {
-            let target = SkippedTarget { namespace: *namespace, name: name.clone(), is_queue: *is_queue };
+        if let Effect::TargetSkipped { namespace, name, is_queue, is_offline, is_suspended, messages } = effect {
+            let target = SkippedTarget {
+                namespace: *namespace,
+                name: name.clone(),
+                is_queue: *is_queue,
+                is_suspended: *is_suspended,
+            };
             if *is_offline && self.metrics.mqtt.offline_skips.record(target.clone(), *messages) {
                 tracing::warn!(
                     event = %"mqtt_offline_session_full",
@@ -55,7 +60,8 @@ impl EffectRouter {
                 tracing::warn!(
                     event = %"messages_skipped",
                     target = name.as_str(),
-                    "a queue or an inbox misses messages, because it is full or a route to it is suspended"
+                    reason = if *is_suspended { "the routes to it are suspended" } else { "it is full" },
+                    "a queue or an inbox misses messages"
                 );
             }
         }

@@ -365,7 +365,7 @@ impl Access {
     /// needs `admin`.
     ///
     /// # Errors
-    /// `NotFound`, or `PermissionDenied` if an object would stop because `to` lacks a permission. Some objects may have been handed
+    /// `NotFound`, or `InvalidSetting` if an object would stop because `to` lacks a permission. Some objects may have been handed
     /// over by then; a repetition continues with the others.
     pub async fn hand_over(&self, from: &str, to: &str) -> Result<u64, Error> {
         let owned = self.objects(from).await?;

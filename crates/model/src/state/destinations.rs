@@ -44,6 +44,8 @@ pub struct Destination {
     pub routed_by: Option<Owner>,
     /// The users who have repeated that choice.
     pub route_co_owners: Vec<Actor>,
+    /// If the choice was changed, the users who have stated it since.
+    pub route_editors: Vec<Actor>,
     /// Its kind.
     pub role: Role,
     /// Its name.

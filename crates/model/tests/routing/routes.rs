@@ -221,3 +221,41 @@ fn topics_and_amq_topic_meet_once_the_namespace_allows_it() {
     assert_eq!(log.payloads("bound"), ["exchange off", "topic on", "exchange on", "exchange reserved"]);
     assert_eq!(log.payloads("both"), ["topic off", "exchange off", "topic on", "exchange on", "exchange reserved"]);
 }
+
+#[test]
+fn costly_patterns_of_one_user_do_not_stop_the_bindings_of_others() {
+    let mut log = Log::upgraded();
+    log.add_user("guest", &[READING, OWNING].concat());
+    log.declare_exchange(SOURCE, ExchangeKind::Topic);
+    log.declare_queue("delay", &[("x-message-ttl", Value::Integer(5)), ("x-dead-letter-exchange", text(SOURCE))]);
+    ["own", "healthy"].into_iter().for_each(|queue| log.declare_queue(queue, &[]));
+    log.bind(SOURCE, "healthy", "#");
+    log.bind("amq.fanout", "delay", "");
+    for number in 0..300 {
+        let prefix = String::from_iter((0..9).map(|bit| if number >> bit & 1 == 1 { "a." } else { "*." }));
+        log.act_as("guest", |log| log.bind(SOURCE, "own", &format!("#.{prefix}{}zz", "*.".repeat(100))));
+    }
+    let sender = log.connect();
+    let key = ["a"; 127].join(".");
+    let reached = log.publish(sender, "amq.fanout", &key, "dead letter");
+    log.wait(10);
+    assert_eq!(log.publish(sender, SOURCE, &key, "published"), reached);
+    assert_eq!(log.payloads("healthy"), ["dead letter", "published"]);
+}
+
+#[test]
+fn sender_cannot_fill_a_delay_queue_through_a_key_that_its_route_may_not_follow() {
+    let mut log = Log::upgraded();
+    log.add_user("service", &["consume queue:delay", "send queue:healthy"]);
+    let arguments = [("x-message-ttl", Value::Integer(5)), ("x-dead-letter-exchange", text(""))];
+    log.act_as("service", |log| log.declare_queue("delay", &arguments));
+    log.set("delay", QueueSetting::MaxMessages(Some(4)));
+    ["forbidden", "healthy"].into_iter().for_each(|queue| log.declare_queue(queue, &[]));
+    log.bind("amq.fanout", "delay", "");
+    let sender = log.connect();
+    for key in ["forbidden"; 6].into_iter().chain(["healthy"]) {
+        log.publish(sender, "amq.fanout", key, key).unwrap();
+        log.wait(10);
+    }
+    assert_eq!((log.payloads("healthy").len(), log.queue("forbidden").counters.skipped), (1, 4));
+}

@@ -98,6 +98,9 @@ impl Charges {
 /// Everything that changed since the last flush started.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
+    /// The destinations whose registration has got another account, each with a log index by which it had. Any other registration
+    /// is written only while it is new.
+    pub recharged: std::collections::BTreeMap<restante_proto::RegistrationId, u64>,
     /// Keys of dirty clients. A key may have been freed or reused since.
     pub clients: Vec<u32>,
     /// Keys of the destinations, and the other objects, that have changed since they were measured.

@@ -84,6 +84,9 @@ pub(crate) struct Details {
     /// The users who have repeated the choice of [`Self::routed_by`].
     #[serde(default, with = "restante_proto::release::v0_4")]
     pub route_co_owners: CoOwners,
+    /// If the choice was changed, the users who have stated it since. The route then acts only for them.
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub route_editors: CoOwners,
 }
 
 impl Details {

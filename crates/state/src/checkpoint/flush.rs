@@ -123,10 +123,13 @@ impl Flusher {
     }
 
     fn take_clients(&self, catalog: &mut Catalog, index: &mut Index, taken: &mut PendingFlush, out: &mut Vec<Change>) {
+        catalog.changes.recharged.retain(|_, index| *index > self.durable_up_to);
         for key in std::mem::take(&mut catalog.changes.clients) {
             let Some(client) = catalog.destinations.try_get_mut(key) else { continue };
             if std::mem::take(&mut client.dirty) {
-                if catalog.id_base.strip(client.id).index() > self.durable_up_to {
+                if catalog.id_base.strip(client.id).index() > self.durable_up_to
+                    || catalog.changes.recharged.contains_key(&client.id)
+                {
                     serialize::registration(client, out);
                 }
                 serialize::inbox(client, out);

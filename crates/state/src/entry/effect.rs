@@ -181,6 +181,8 @@ pub enum Effect {
         is_queue: bool,
         /// Whether it is an offline MQTT session, or a group of such.
         is_offline: bool,
+        /// Whether its routes are suspended. Otherwise it is full.
+        is_suspended: bool,
         /// Number of messages.
         messages: u64,
     },

@@ -46,6 +46,7 @@ impl Logs<'_> {
                 name: name.clone(),
                 is_queue: *role == Role::Queue,
                 is_offline: self.catalog.is_offline(*key),
+                is_suspended: route.suspended.contains(key),
                 messages: count,
             });
         }

@@ -265,11 +265,13 @@ impl Logs<'_> {
         let mut plan = Plan::default();
         for (target, needs) in targets {
             let to = catalog.destinations.get(target.key);
-            // The sender has chosen the further keys, so a dead letter does not wait for the permission to follow one.
-            let is_forbidden_copy = needs.is_named
-                && *to.name != *route.routing_key
-                && !permissions::may_dead_letter(catalog, catalog.destinations.get(key), &[&to.name]);
-            if target.policy.is_none() || is_forbidden_copy {
+            let source = catalog.destinations.get(key);
+            let is_copy = needs.is_named && *to.name != *route.routing_key;
+            let is_forbidden = needs.is_named && !permissions::may_dead_letter(catalog, source, &[&to.name]);
+            let has_own_key = source.declared().is_some_and(|it| it.rules.dead_letter_routing_key.is_some());
+            // What only the sender has chosen must not fill the queue: a further key, or a queue that the route may not reach.
+            let must_arrive = target.holds_up_publishers() && !is_copy && (has_own_key || !is_forbidden);
+            if target.policy.is_none() || (is_copy && is_forbidden) {
                 plan.missed.add(target, Verdict::Suspended);
                 continue;
             }
@@ -284,11 +286,10 @@ impl Logs<'_> {
                 && claim(to.account)
             {
                 plan.delivered.push((target.key, (load, verdict)));
-            } else if (target.holds_up_publishers() || self.has_spare_quota(key, plan.parked.len() as u64 + 1, bytes))
-                && claim(account)
+            } else if (must_arrive || self.has_spare_quota(key, plan.parked.len() as u64 + 1, bytes)) && claim(account)
             {
                 plan.parked.push((target.key, needs));
-            } else if target.holds_up_publishers() {
+            } else if must_arrive {
                 return None;
             } else {
                 plan.missed.add(target, Verdict::Skip);

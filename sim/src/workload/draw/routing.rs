@@ -69,7 +69,11 @@ impl Draw<'_> {
     fn routing_key(&mut self, exchange: &str) -> String {
         match exchange {
             "" => self.routed_queue(None).to_string(),
-            TOPIC_EXCHANGE if self.chance(0.7) => self.pick(&self.swarm.topics).to_string(),
+            TOPIC_EXCHANGE if self.chance(0.7) => {
+                // A topic can be longer than the 255 bytes of a routing key.
+                let topic = self.pick(&self.swarm.topics);
+                topic[..topic.floor_char_boundary(255)].to_owned()
+            }
             _ => self.pick(&KEYS).to_owned(),
         }
     }

@@ -35,7 +35,7 @@ fn objects_are_listed_and_outlast_their_user_after_a_hand_over() {
     assert!(status.contains("the queue readings in namespace default has missed messages"), "{status}");
 
     let hand_over = |to| server.send(&server.admin_token, "POST", "/v1/users/alice/hand-over", &json!({ "to": to }));
-    assert_eq!(hand_over("viewer").status, 403);
+    assert_eq!(hand_over("viewer").status, 400);
     assert_eq!(hand_over("stranger").json()["objects"], 70);
     server.admin("DELETE", "/v1/users/alice", Value::Null);
     assert_eq!(publish(), 1);

@@ -274,9 +274,8 @@ impl Model {
         let routed =
             Routed { namespace, entry: Entry::Published, keys: &keys, content, sender: Some(&Owner::of(actor)) };
         let mut matched = self.match_exchange(exchange, routed).ok_or(SendRejection::NoSuchExchange)?;
-        if exchange == TOPIC_EXCHANGE {
-            matched.crossing = self.may_cross(actor, routed).then_some(WhenFull::Reject);
-        }
+        let path = if exchange == TOPIC_EXCHANGE { Some(WhenFull::Reject) } else { matched.crossing };
+        matched.crossing = path.filter(|_| self.may_cross(actor, routed));
         Ok(matched)
     }
 

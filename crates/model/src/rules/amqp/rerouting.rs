@@ -257,15 +257,17 @@ impl Model {
                 |owner| is_first || budget.as_mut().is_none_or(|it| it.claim_with_reserve(self, owner, cost));
             let letter = ParkedLetter { stored: stored.clone(), returns, is_named, routed_in: self.applied };
             let parked = copies.iter().filter(|(_, it)| matches!(it, Copy::Parked(_))).count() as u64;
+            let is_copy = is_named && *to.name != *route.routing_key;
+            let is_forbidden = is_named && !self.may_route(origin, &[target]);
+            let has_own_key = origin.queue.amqp.iter().any(|it| it.rules.dead_letter_routing_key.is_some());
+            let must_arrive = policy == Some(WhenFull::Reject) && !is_copy && (has_own_key || !is_forbidden);
             let copy = if !parks {
                 let load = Load::of(&stored.message);
                 let admission = self.letter_admission(target, load, payload_bytes(&stored.message), returns);
                 let enters =
                     matches!(admission, Admission::Accept | Admission::DeadLetter) && admits_move && claim(&to.account);
                 enters.then_some(Copy::Entered(load, admission))?
-            } else if policy.is_none()
-                || (is_named && *to.name != *route.routing_key && !self.may_route(origin, &[target]))
-            {
+            } else if policy.is_none() || (is_copy && is_forbidden) {
                 Copy::Skipped
             } else if self.lanes_of(id).iter().all(|(other, _)| *other != target)
                 && let Passage::Open(load, admission) = self.passage(id, target, &letter)
@@ -273,12 +275,10 @@ impl Model {
                 && claim(&to.account)
             {
                 Copy::Entered(load, admission)
-            } else if (policy == Some(WhenFull::Reject) || self.has_spare_quota(id, parked + 1, cost))
-                && claim(&origin.account)
-            {
+            } else if (must_arrive || self.has_spare_quota(id, parked + 1, cost)) && claim(&origin.account) {
                 Copy::Parked(Box::new(letter))
             } else {
-                (policy != Some(WhenFull::Reject)).then_some(Copy::Skipped)?
+                (!must_arrive).then_some(Copy::Skipped)?
             };
             copies.push((target, copy));
         }

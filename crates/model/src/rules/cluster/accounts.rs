@@ -255,6 +255,7 @@ impl Model {
                 let of = &mut self.destinations[&id];
                 of.routed_by = None;
                 of.route_co_owners.clear();
+                of.route_editors.clear();
                 of.inbox.retry.dead_letter_queue = None;
                 of.queue.settings.retry.dead_letter_queue = None;
                 // The next declaration sets the route again.

@@ -105,7 +105,7 @@ impl Model {
             }
             SharedObject::DeadLetterQueue(address) => {
                 let of = self.resolve(namespace, address).ok();
-                of.and_then(|of| Some((of.routed_by.as_ref()?, &of.route_co_owners[..], none)))
+                of.and_then(|of| Some((of.routed_by.as_ref()?, &of.route_co_owners[..], &of.route_editors[..])))
             }
             SharedObject::DeadLetterExchange(name) => {
                 let declared = queue(name).and_then(|it| it.queue.amqp.as_ref());
@@ -252,6 +252,7 @@ impl Model {
                 let id = id_of(self.resolve(namespace, address));
                 let it = &mut self.destinations[&id];
                 replace_owner(it.routed_by.as_mut().expect("the route exists"), &mut it.route_co_owners, from, heir);
+                replace_in(&mut it.route_editors, from, heir);
             }
             SharedObject::DeadLetterExchange(name) => {
                 let id = id_of(self.queue(namespace, name));

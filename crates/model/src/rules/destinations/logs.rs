@@ -45,6 +45,7 @@ impl Destination {
             account,
             routed_by: None,
             route_co_owners: Vec::new(),
+            route_editors: Vec::new(),
             role,
             name,
             messages,

@@ -156,7 +156,8 @@ impl Model {
         Ok(())
     }
 
-    /// The user who chooses a dead-letter queue owns the route to it. One who repeats the `previous` choice becomes one more owner.
+    /// The user who chooses a dead-letter queue owns the route to it. One who repeats or changes the `previous` choice becomes one
+    /// more owner.
     pub(in crate::rules) fn record_route<'a>(
         &mut self,
         call: &Applied,
@@ -167,11 +168,17 @@ impl Model {
         if changes.into_iter().any(|change| matches!(change, RetrySetting::DeadLetterQueue(_))) {
             let of = &self.destinations[&id];
             let chosen = &of.retry().dead_letter_queue;
-            let is_repeated = *chosen == previous && !self.follows_release_0_3();
-            let (first, others) = match of.routed_by.clone().filter(|_| is_repeated) {
+            let kept = of.routed_by.clone().filter(|_| chosen.is_some() && !self.follows_release_0_3());
+            let editors = match kept {
+                Some(_) if *chosen == previous => self.add_editor(&of.route_editors, &call.actor),
+                Some(_) => vec![call.actor.clone()],
+                None => Vec::new(),
+            };
+            let (first, others) = match kept {
                 Some(first) => (Some(first.clone()), self.add_co_owner(&first, &of.route_co_owners, &call.actor)),
                 None => (chosen.as_ref().map(|_| call.owner()), Vec::new()),
             };
+            self.destinations[&id].route_editors = editors;
             self.destinations[&id].routed_by = first;
             self.destinations[&id].route_co_owners = others;
         }

@@ -1,6 +1,6 @@
 //! The objects of AMQP: connections, exchanges, bindings and declared queues.
 
-mod binding_keys;
+pub(super) mod binding_keys;
 pub(crate) mod connections;
 pub(crate) mod declared;
 mod exchange_changes;

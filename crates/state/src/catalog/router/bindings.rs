@@ -24,6 +24,12 @@ use crate::index::log::LogId;
 
 /// The units of work that it takes to compare one stored user with the sender of a message.
 const USER_UNITS: u64 = 8;
+/// The work that the bindings of one user may take, once a search has exceeded [`ROUTE_UNITS_MAX`].
+const SHARE_UNITS: u64 = ROUTE_UNITS_MAX / 8;
+/// The same for a user who may manage the exchange.
+const MANAGER_SHARE_UNITS: u64 = ROUTE_UNITS_MAX / 2;
+/// Passing over this many bindings takes one unit of work.
+const PASSED_PER_UNIT: u64 = 8;
 
 /// How a message enters its first exchange.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -66,6 +72,34 @@ fn matches_headers(stored: &StoredBinding, table: &Arguments) -> bool {
     }
 }
 
+/// Whether a key matches the pattern of one binding. The answer is `false` if `work` does not suffice.
+fn matches_pattern(pattern: &str, key: &str, work: &mut WorkBudget) -> bool {
+    let [pattern, key] = [pattern, key].map(|text| Vec::from_iter(text.split('.').filter(|_| !text.is_empty())));
+    work.spend((pattern.len() + key.len()) as u64 / 8);
+    // The positions in the pattern and in the key, and those to return to if the last `#` must take one more word.
+    let mut position = (0, 0);
+    let mut retry = None;
+    while position.1 < key.len() && !work.is_spent() {
+        work.spend(1);
+        let (at, word) = position;
+        position = match (pattern.get(at), retry) {
+            (Some(&"#"), _) => *retry.insert((at + 1, word)),
+            (Some(wanted), _) if ["*", key[word]].contains(wanted) => (at + 1, word + 1),
+            (_, Some((after_hash, taken))) => *retry.insert((after_hash, taken + 1)),
+            (_, None) => return false,
+        };
+    }
+    position.1 == key.len() && pattern[position.0..].iter().all(|word| *word == "#")
+}
+
+/// What each user's bindings have taken in a search that divides its work.
+#[derive(Default)]
+struct Shares {
+    spent: FxHashMap<Principal, u64>,
+    /// Number of bindings that were not examined.
+    passed: u64,
+}
+
 /// The search for the queues of one message.
 struct Search<'a> {
     catalog: &'a Catalog,
@@ -81,6 +115,8 @@ struct Search<'a> {
     /// The least policy of the paths to `amq.topic` whose last step may also publish to the topic.
     crossing: Option<WhenFull>,
     work: WorkBudget,
+    /// Set if the bindings are examined one by one, so that the costly ones of one user do not stop those of the others.
+    shares: Option<Shares>,
 }
 
 impl<'a> Search<'a> {
@@ -101,6 +137,9 @@ impl<'a> Search<'a> {
         match (self.catalog.exchanges.keys(exchange.id), exchange.kind) {
             (None, _) => {}
             (Some(index), kind @ (ExchangeKind::Fanout | ExchangeKind::Headers)) => {
+                self.follow(index.all(), kind, path, is_from_topic);
+            }
+            (Some(index), kind @ ExchangeKind::Topic) if self.shares.is_some() => {
                 self.follow(index.all(), kind, path, is_from_topic);
             }
             (Some(index), kind) => {
@@ -184,26 +223,68 @@ impl<'a> Search<'a> {
             if self.work.is_spent() {
                 return;
             }
-            self.work.spend(1);
-            let binding = &*stored.binding;
-            if kind == ExchangeKind::Headers {
-                self.work.spend((binding_bytes(binding) - OBJECT_COST_BYTES) / 128);
-                if !matches_headers(stored, self.table.get_or_init(|| headers::table(self.message.head))) {
-                    continue;
-                }
-            }
-            if catalog.exchanges.is_orphan(stored) {
+            if self.passes_over(stored) {
                 continue;
             }
-            let queue = || catalog.owner_of(LogId(stored.target.0)).filter(|key| !catalog.is_abandoned(*key));
-            match (self.step(stored, path, is_from_topic), &binding.target) {
-                (Step::Taken { policy, .. }, BindingTarget::Queue(_)) => {
-                    self.queues.extend(queue().map(|key| (key, policy)));
-                }
-                (Step::Taken { policy, crosses }, BindingTarget::Exchange(name)) => self.pass_on(name, policy, crosses),
-                (Step::Suspended, BindingTarget::Queue(_)) => self.suspended.extend(queue()),
-                (Step::Suspended | Step::Unreadable, _) => {}
+            let before = self.work.spent();
+            if self.matches(stored, kind) && !catalog.exchanges.is_orphan(stored) {
+                self.take(stored, path, is_from_topic);
             }
+            if let Some(shares) = &mut self.shares {
+                *shares.spent.entry(stored.owner).or_default() += self.work.spent() - before;
+            }
+        }
+    }
+
+    /// Whether the owner of a binding has used up its share. A publisher who can be rejected is, rather than have a binding miss
+    /// the message if that may make it wait.
+    #[inline]
+    fn passes_over(&mut self, stored: &StoredBinding) -> bool {
+        let Some(shares) = &mut self.shares else { return false };
+        let spent = shares.spent.get(&stored.owner).copied().unwrap_or(0);
+        if spent < SHARE_UNITS {
+            return false;
+        }
+        let grants = self.grants.entry(stored.owner).or_insert_with(|| self.catalog.standing_grants(stored.owner));
+        let manages =
+            grants.as_ref().is_some_and(|it| it.allows(Action::Manage, Kind::Exchange, &stored.binding.source));
+        let is_published = matches!(self.message.entry, Entry::Published { .. });
+        if (manages || !stored.may_skip) && (is_published || spent < MANAGER_SHARE_UNITS) {
+            return false;
+        }
+        shares.passed += 1;
+        self.work.spend(shares.passed.is_multiple_of(PASSED_PER_UNIT).into());
+        true
+    }
+
+    /// Whether a binding matches, as far as the index of keys has not decided that.
+    #[inline]
+    fn matches(&mut self, stored: &StoredBinding, kind: ExchangeKind) -> bool {
+        self.work.spend(1);
+        match kind {
+            ExchangeKind::Headers => {
+                self.work.spend((binding_bytes(&stored.binding) - OBJECT_COST_BYTES) / 128);
+                matches_headers(stored, self.table.get_or_init(|| headers::table(self.message.head)))
+            }
+            ExchangeKind::Topic if self.shares.is_some() => {
+                self.message.keys.iter().any(|key| matches_pattern(&stored.binding.key, key, &mut self.work))
+            }
+            _ => true,
+        }
+    }
+
+    /// Follows a binding that matches.
+    #[inline]
+    fn take(&mut self, stored: &StoredBinding, path: WhenFull, is_from_topic: bool) {
+        let catalog = self.catalog;
+        let queue = || catalog.owner_of(LogId(stored.target.0)).filter(|key| !catalog.is_abandoned(*key));
+        match (self.step(stored, path, is_from_topic), &stored.binding.target) {
+            (Step::Taken { policy, .. }, BindingTarget::Queue(_)) => {
+                self.queues.extend(queue().map(|key| (key, policy)))
+            }
+            (Step::Taken { policy, crosses }, BindingTarget::Exchange(name)) => self.pass_on(name, policy, crosses),
+            (Step::Suspended, BindingTarget::Queue(_)) => self.suspended.extend(queue()),
+            (Step::Suspended | Step::Unreadable, _) => {}
         }
     }
 
@@ -270,7 +351,22 @@ enum Step {
 ///
 /// Also returns the policy of the path on which another exchange has passed the message to its topic, if one has.
 pub(super) fn find(catalog: &Catalog, exchange: &str, message: Message<'_>) -> Option<(Found, Option<WhenFull>)> {
+    let (found, crossing) = search(catalog, exchange, message, None)?;
+    if found.units < ROUTE_UNITS_MAX || !catalog.rules().isolates_targets() {
+        return Some((found, crossing));
+    }
+    let (divided, crossing) = search(catalog, exchange, message, Some(Shares::default()))?;
+    Some((Found { units: found.units + divided.units, ..divided }, crossing))
+}
+
+fn search(
+    catalog: &Catalog,
+    exchange: &str,
+    message: Message<'_>,
+    shares: Option<Shares>,
+) -> Option<(Found, Option<WhenFull>)> {
     let mut search = Search {
+        shares,
         catalog,
         message,
         table: OnceCell::new(),
@@ -286,7 +382,7 @@ pub(super) fn find(catalog: &Catalog, exchange: &str, message: Message<'_>) -> O
         "" => search.visit_default(None, WhenFull::Reject),
         name => search.start_at(catalog.exchanges.find(message.namespace, name)?),
     }
-    let Search { queues, mut suspended, work, table, crossing, .. } = search;
+    let Search { queues, mut suspended, work, table, crossing, shares, .. } = search;
     if !catalog.rules().isolates_targets() {
         suspended.clear();
     }
@@ -295,8 +391,15 @@ pub(super) fn find(catalog: &Catalog, exchange: &str, message: Message<'_>) -> O
     let mut targets = Vec::from_iter(reached.chain(suspended.into_iter().map(|key| Target::queue(key, kind, None))));
     merge(catalog, &mut targets);
     let is_incomplete = work.is_spent() || targets.len() > FANOUT_MAX;
-    let found =
-        Found { targets, is_incomplete, units: work.spent(), reads_headers: table.get().is_some(), ..Found::default() };
+    let omitted = shares.map_or(0, |shares| usize::from(shares.passed > 0));
+    let found = Found {
+        targets,
+        is_incomplete,
+        omitted,
+        units: work.spent(),
+        reads_headers: table.get().is_some(),
+        ..Found::default()
+    };
     Some((found, crossing))
 }
 
@@ -304,4 +407,22 @@ pub(super) fn find(catalog: &Catalog, exchange: &str, message: Message<'_>) -> O
 pub(super) fn merge(catalog: &Catalog, targets: &mut Vec<Target>) {
     targets.sort_unstable_by_key(|it| (catalog.destinations.get(it.key).id, it.policy.is_none(), it.policy, it.kind));
     targets.dedup_by_key(|target| target.key);
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::catalog::amqp::binding_keys::BindingKeys;
+
+    proptest! {
+        #[test]
+        fn single_pattern_matches_like_the_index(pattern in "([ab*#]?(\\.[ab*#]?){0,5})?", key in "([ab]?(\\.[ab]?){0,5})?") {
+            let mut index = BindingKeys::default();
+            index.insert(&pattern, Id(1));
+            let work = &mut WorkBudget::of(ROUTE_UNITS_MAX);
+            prop_assert_eq!(index.matching(&key, work).count() == 1, matches_pattern(&pattern, &key, work));
+        }
+    }
 }

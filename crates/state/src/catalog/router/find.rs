@@ -76,10 +76,11 @@ pub(crate) fn for_exchange(
     let may_cross = !exchange.is_empty() && crosses(catalog, namespace) && can_cross(topic);
     let message = Message { namespace, entry: Entry::Published { may_cross }, keys: &keys, head, sender: Some(sender) };
     let (mut found, mut crossing) = bindings::find(catalog, exchange, message).ok_or(SendRejection::NoSuchExchange)?;
-    if may_cross && exchange == TOPIC_EXCHANGE {
+    if may_cross && (exchange == TOPIC_EXCHANGE || crossing.is_some()) {
+        let path = crossing.filter(|_| exchange != TOPIC_EXCHANGE).unwrap_or(WhenFull::Reject);
         let grants = catalog.access.grants_of_actor(&acting.actor);
         found.units += grants.check_units(topic);
-        crossing = grants.allows(Action::Publish, Kind::Topic, topic).then_some(WhenFull::Reject);
+        crossing = grants.allows(Action::Publish, Kind::Topic, topic).then_some(path);
     }
     if let Some(path) = crossing.filter(|_| !found.is_incomplete) {
         let mut subscribed = subscriptions::find(catalog, namespace, Some(topic), sender, is_at_most_once);

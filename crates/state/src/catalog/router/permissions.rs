@@ -51,7 +51,7 @@ impl<'a> Owners<'a> {
 
     /// `None` unless a user has chosen the dead-letter queue.
     pub fn of_dead_letter_queue(of: &'a Destination) -> Option<Self> {
-        Some(Self::new(of.details().routed_by?, &of.details().route_co_owners))
+        Some(Self::new(of.details().routed_by?, &of.details().route_co_owners).edited_by(&of.details().route_editors))
     }
 
     /// The users for whom the object may act, in the order in which it tries them.

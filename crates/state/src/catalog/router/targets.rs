@@ -157,6 +157,8 @@ pub(crate) struct Route {
     pub dead_lettering: Vec<u32>,
     /// Those that get none because they are full, or their routes are suspended.
     pub skipped: Vec<u32>,
+    /// Those among them whose routes are suspended.
+    pub suspended: FxHashSet<u32>,
     /// Number of those that are suspended or offline. A publisher gets no nack for them, because sending again would not help.
     pub excused: usize,
     /// Number of further subscribers that get none because of the fan-out limit.
@@ -180,6 +182,7 @@ impl Route {
         let is_offline = target.policy.is_some_and(|policy| policy.is_offline);
         if let Verdict::Skip | Verdict::Suspended = verdict {
             self.excused += usize::from(is_offline || verdict == Verdict::Suspended);
+            self.suspended.extend((verdict == Verdict::Suspended).then_some(key));
             return self.skipped.push(key);
         }
         self.recipients.push(key);

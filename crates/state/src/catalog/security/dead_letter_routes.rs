@@ -15,11 +15,14 @@ impl Catalog {
         let details = self.destination_mut(key).details_mut();
         details.routed_by = first;
         details.route_co_owners = others;
+        if first.is_none() {
+            details.route_editors = CoOwners::default();
+        }
         self.changes.uncharged.push(Charged::DeadLetterRoute(self.destinations.get(key).log_id()));
     }
 
     /// Records who makes the `changes` to the retry policy of the destination at `key`, if they set its route. Call it before they
-    /// are applied: a user who repeats the route becomes one more of its owners.
+    /// are applied: a user who repeats or changes the route becomes one more of its owners.
     pub(crate) fn record_route<'a>(
         &mut self,
         key: u32,
@@ -32,12 +35,16 @@ impl Catalog {
         });
         let Some(to) = routes.last() else { return };
         let of = self.destinations.get(key);
-        let is_repeated = self.rules().adds_owners() && to.is_some() && *to == of.retry_policy().dead_letter_queue;
-        match of.details().routed_by.filter(|_| is_repeated) {
+        match of.details().routed_by.filter(|_| self.rules().adds_owners() && to.is_some()) {
             Some(first) => {
+                let editors = match *to == of.retry_policy().dead_letter_queue {
+                    true => self.editors_with(&of.details().route_editors, by),
+                    false => CoOwners(vec![by.actor.clone()]),
+                };
                 if let Some(others) = self.co_owners_with(first, &of.details().route_co_owners, by) {
                     self.set_route_owners(key, Some(first), others);
                 }
+                self.destination_mut(key).details_mut().route_editors = editors;
             }
             None => self.set_route_owners(key, to.as_ref().map(|_| by.principal), CoOwners::default()),
         }

@@ -196,6 +196,7 @@ impl Catalog {
                 let key = self.destinations.resolve(namespace, address)?;
                 let details = self.destination_mut(key).details_mut();
                 replace(details.routed_by.as_mut()?, &mut details.route_co_owners);
+                details.route_editors.replace(leaves, &heir.actor);
                 self.changes.uncharged.push(Charged::DeadLetterRoute(self.destinations.get(key).log_id()));
             }
             SharedObject::DeadLetterExchange(name) => {
@@ -235,6 +236,7 @@ impl Catalog {
     /// Charges the destination at `key` to another account, and returns the previous one.
     fn recharge(&mut self, key: u32, account: Principal) -> Principal {
         self.charge_destination(key, Accounted::default());
+        self.changes.recharged.insert(self.destinations.get(key).id, self.applied + 1);
         std::mem::replace(&mut self.destination_mut(key).account, account)
     }
 
