@@ -164,7 +164,8 @@ export class JobPendingError extends JobError {
 const FULL = /_full$|^too_many|^(storage_quota|share_exceeded|quota_exceeded|backpressure)$/;
 const FENCED = /^(epoch_mismatch|fenced|cursor_taken|cursor_moved)$/;
 /** What a server of 0.2 says about a field that was added later. */
-const NEWER_FIELD = /unknown field `(unique|debounce|wait|awaited_by|group_concurrency_limit|private_jobs|default_task)`/;
+const NEWER_FIELD =
+  /unknown field `(unique|debounce|wait|awaited_by|group_concurrency_limit|private_jobs|default_task)`/;
 
 function classOf({ status, code, outcome }: Wire["Problem"]): typeof RestanteError {
   if (code === "no_reply") return NoReplyError;

@@ -146,7 +146,8 @@ test("the default task gets the payload and the topic of a plain message", async
   const client = cluster.connect(t);
   const tasks = new Tasks(client, { queues: { readings: { defaultTask: "store" } } });
   const stored: unknown[] = [];
-  const store = ({ payload, topic }: { payload: Uint8Array; topic?: string }) => void stored.push([[...payload], topic]);
+  const store = ({ payload, topic }: { payload: Uint8Array; topic?: string }) =>
+    void stored.push([[...payload], topic]);
   tasks.task("store", store, { queue: "readings" });
   await tasks.worker().start();
   await client.queue("readings").subscribe("readings.>");

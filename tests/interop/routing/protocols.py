@@ -53,7 +53,9 @@ def packet(kind, *fields):
 
 class Routing(unittest.TestCase):
     def amqp(self, token=ADMIN):
-        connection = pika.BlockingConnection(pika.ConnectionParameters(HOST, PORT, "/", pika.PlainCredentials("", token)))
+        connection = pika.BlockingConnection(
+            pika.ConnectionParameters(HOST, PORT, "/", pika.PlainCredentials("", token))
+        )
         self.addCleanup(connection.close)
         channel = connection.channel()
         channel.confirm_delivery()
@@ -101,21 +103,30 @@ class Routing(unittest.TestCase):
         def check(seen):
             """`seen` has the topic, the payload, the headers and the TTL in seconds of each message."""
             expected = [(f"sensors.{sender}", sender, "celsius", True) for sender in PROTOCOLS]
-            found = [(topic, payload, headers.get("unit"), 0 < ttl <= TTL_SECONDS) for topic, payload, headers, ttl in seen]
+            found = [
+                (topic, payload, headers.get("unit"), 0 < ttl <= TTL_SECONDS) for topic, payload, headers, ttl in seen
+            ]
             self.assertEqual(found, expected)
 
         def of_json(messages):
             return [(it["topic"], it["payload"], it["headers"], it["ttl_ms"] / 1000) for it in messages]
 
         self.assertEqual([depth(queue) for queue in ["amqp", "http", "native"]], [4, 4, 4])
-        check(of_json(http("POST", "/v1/queues/http/receive?max=4")["messages"]))
+        check(of_json(http("POST", "/v1/queues/http/receive", {"max_messages": 4})["messages"]))
         check(of_json(map(json.loads, cli("queue", "receive", "native", "--count", "4", "--json").splitlines())))
         fetched = [channel.basic_get("amqp", auto_ack=True) for _ in PROTOCOLS]
         self.assertEqual({method.exchange for method, _, _ in fetched}, {"amq.topic"})
-        check([(method.routing_key, body.decode(), it.headers, int(it.expiration) / 1000) for method, it, body in fetched])
+        check(
+            [(method.routing_key, body.decode(), it.headers, int(it.expiration) / 1000) for method, it, body in fetched]
+        )
         wait_until("the messages over MQTT", lambda: len(over_mqtt) >= 4)
         check(
-            (it.topic.replace("/", "."), it.payload.decode(), dict(it.properties.UserProperty), it.properties.MessageExpiryInterval)
+            (
+                it.topic.replace("/", "."),
+                it.payload.decode(),
+                dict(it.properties.UserProperty),
+                it.properties.MessageExpiryInterval,
+            )
             for it in over_mqtt
         )
 
@@ -138,7 +149,7 @@ class Routing(unittest.TestCase):
             self.assertNotIn("reply-to", str(http("GET", path)), path)
         client.queue_declare("private", exclusive=True)
         other = user("other", "manage queue:private", "consume queue:private")
-        for method, path in [("GET", "/messages"), ("POST", "/purge"), ("DELETE", "")]:
+        for method, path in [("GET", "/messages"), ("DELETE", "/messages"), ("DELETE", "")]:
             with self.assertRaises(urllib.error.HTTPError) as raised:
                 http(method, f"/v1/queues/private{path}", token=other)
             self.assertEqual(raised.exception.code, 409, path)

@@ -270,7 +270,7 @@ fn subscriptions_feed_queues_and_choose_what_happens_when_full() {
     cli(&cluster, "queue subscribe billing orders.> --when-full reject").ok();
     cli(&cluster, "send --topic orders.new c").fails(3, "is full and rejects publishes");
     let subscriber = json!({ "queue": "billing" });
-    let expected = json!({ "subscriptions": [{ "subscriber": subscriber, "filter": "orders.>", "when_full": "reject", "suspended": false }] });
+    let expected = json!({ "subscriptions": [{ "subscriber": subscriber, "filter": "orders.>", "when_full": "reject", "suspended": false, "owners": [{ "user": null, "is_active": true }] }] });
     assert_eq!(cli(&cluster, "topic subscriptions orders.new --json").json(), expected);
     assert_eq!(cli(&cluster, "queue subscriptions billing --json").json(), expected);
     cli(&cluster, "queue unsubscribe billing orders.>").ok();

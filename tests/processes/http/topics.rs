@@ -43,12 +43,12 @@ fn publish_reports_matches_and_follows_each_subscriptions_policy() {
     assert_eq!(api.post_text("/topics/news/messages", "x", 409)["code"], "subscriber_full");
     assert_eq!(api.get("/clients/bob")["backlog"], 2);
 
-    let of_queue =
-        json!([{ "subscriber": { "queue": "group" }, "filter": "*", "when_full": "reject", "suspended": false }]);
+    let owners = json!([{ "user": null, "is_active": true }]);
+    let of_queue = json!([{ "subscriber": { "queue": "group" }, "filter": "*", "when_full": "reject", "suspended": false, "owners": owners }]);
     let page = api.get("/topics/news/subscriptions?limit=1");
     assert_eq!(
         page["subscriptions"],
-        json!([{ "subscriber": "bob", "filter": "news", "when_full": "reject", "suspended": false }])
+        json!([{ "subscriber": "bob", "filter": "news", "when_full": "reject", "suspended": false, "owners": owners }])
     );
     let rest = api.get(&format!("/topics/news/subscriptions?after={}", text(&page["next"])));
     assert_eq!(rest, json!({ "subscriptions": of_queue }));

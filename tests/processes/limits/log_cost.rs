@@ -78,18 +78,20 @@ fn pipelined_read_sees_the_commands_before_it() {
         let mut frames = BytesMut::new();
         let inbox = |request_id| Request::Query { request_id, query: Query::Inbox(client.clone()), wait_ms: 0 };
         frame::put(&mut frames, REQUEST_KIND, &inbox(1), &[]);
+        let earlier = frames.split();
         samples::register(10 + index as u128, &client, &cluster.name(index)).put(&mut frames, &[]);
         frame::put(&mut frames, REQUEST_KIND, &inbox(3), &[]);
         let mut raw = Raw::welcome(address);
-        raw.write(&frames);
-        let mut is_found = |id| {
+        // A read may also see the commands after it, so the first one is answered before those are written.
+        let mut is_found = |frames: &[u8], id| {
+            raw.write(frames);
             raw.until("a reply", |reply, _| match reply {
                 Reply::Answer { request_id, .. } if *request_id == id => Some(true),
                 Reply::Rejected { request_id, .. } if *request_id == Some(id) => Some(false),
                 _ => None,
             })
         };
-        assert_eq!([is_found(1), is_found(3)], [false, true], "on {address}");
+        assert_eq!([is_found(&earlier, 1), is_found(&frames, 3)], [false, true], "on {address}");
     }
 }
 

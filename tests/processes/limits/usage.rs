@@ -108,7 +108,7 @@ fn usage_adds_up_and_every_kind_can_be_listed_and_deleted() {
     assert_eq!(ann.http.expect("DELETE", &mail, Value::Null, 200)["removed"], 1);
 
     let cli = |line: &str| root.cli(&format!("{line} --namespace acme"));
-    cli("user delete ann").fails(2, "1 subscription, 2 cursors, 1 delayed message");
+    cli("user delete ann").fails(2, "2 cursors, 1 delayed message, and stop these, unless you pass --hand-over-to USER:\n  subscription of queue jobs to news");
     cli("usage delete cursors").fails(2, "would delete 2 cursors");
     cli("usage delete cursors nothing --yes").fails(3, "no cursors match");
     cli("usage delete users --yes").fails(2, "give a NAME");
@@ -247,7 +247,11 @@ fn subscription_is_suspended_while_its_user_has_no_role() {
     set_roles(&["erin"]);
     root.cli("send --topic hr.pay allowed").ok();
     assert_eq!(payloads(&erin.get("/v1/clients/erin/inbox")), ["allowed"]);
-    assert!(!problems(&root.get("/v1/cluster")).contains("suspended"));
+    let problems = problems(&root.get("/v1/cluster"));
+    assert!(
+        !problems.contains("has suspended") && problems.contains("the inbox erin in namespace default has missed"),
+        "{problems}"
+    );
 }
 
 #[test]

@@ -232,6 +232,12 @@ export interface components {
              * @description Number of its dead letters that are yet to be routed.
              */
             waiting_dead_letters: number;
+            /** @description The first few full queues for which they wait, with their numbers. */
+            waiting_for: {
+                [key: string]: number;
+            };
+            /** @description The users for whom its dead-letter exchange acts. */
+            route_owners: components["schemas"]["ObjectOwner"][];
         };
         /**
          * @description The properties that AMQP clients declare for a queue.
@@ -408,9 +414,11 @@ export interface components {
             arguments: {
                 [key: string]: unknown;
             };
-            /** @description The user who has added it. */
+            /** @description The first of its owners, who is charged for it. */
             owner?: string | null;
-            /** @description Whether it matches nothing, because its owner has lost a permission. */
+            /** @description The users who have added it. */
+            owners: components["schemas"]["ObjectOwner"][];
+            /** @description Whether its target misses the messages, because none of its owners has the permissions. */
             suspended: boolean;
         };
         /**
@@ -1462,6 +1470,24 @@ export interface components {
             /** @description Whether `queues` has more entries than `jobs`. */
             more: boolean;
         };
+        /**
+         * @description A request to hand over the objects of a user.
+         * @example {
+         *       "to": "billing"
+         *     }
+         */
+        HandOverRequest: {
+            /** @description The user who takes them. */
+            to: string;
+        };
+        /** @description The result of a hand-over. */
+        HandedOver: {
+            /**
+             * Format: int64
+             * @description Number of objects.
+             */
+            objects: number;
+        };
         /** @description Rates, backlog and latency over time. */
         History: {
             /**
@@ -2171,6 +2197,7 @@ export interface components {
              */
             build?: string | null;
         };
+        Name: string;
         /** @description A namespace: a tenant's own names, users and quotas. */
         Namespace: {
             /** @description The namespace's name. */
@@ -2203,6 +2230,11 @@ export interface components {
              * @description Number of stored users.
              */
             users: number;
+            /**
+             * @description Whether a publish to a topic also reaches the bindings of `amq.topic`, and the reverse. It is on in a new namespace, and off
+             *     in one from before release 0.4.
+             */
+            crosses_topics?: boolean;
         };
         /** @description A change to the limits of a namespace. `null` means no limit. Omitted fields keep their values. */
         NamespaceQuotaChanges: {
@@ -2262,6 +2294,16 @@ export interface components {
             namespaces: components["schemas"]["Namespace"][];
             /** @description Whether more follow. Pass the last name as `after` to get them. */
             more: boolean;
+        };
+        /** @description One owner of a subscription, a binding, a schedule or another shared object. */
+        ObjectOwner: {
+            /** @description The user, or `null` for the namespace itself, which owns what was made without authentication. */
+            user: string | null;
+            /**
+             * @description Whether the object can act for this owner now. It cannot if the owner is disabled, lacks a permission, or has not adopted
+             *     another user's edit. A queue, a topic and an exchange without an alternate need no permission.
+             */
+            is_active: boolean;
         };
         /** @description A server's object store. */
         ObjectStoreStatus: {
@@ -3187,6 +3229,7 @@ export interface components {
              *     It is on in a new queue, and off in one from release 0.2.
              */
             private_jobs: boolean;
+            default_task?: components["schemas"]["Name"] | null;
             /**
              * Format: int64
              * @description The message is dead-lettered when this many attempts have failed. `null` retries without limit. With 1, a queue never
@@ -3297,6 +3340,8 @@ export interface components {
             group_concurrency_limit?: number | null;
             /** @description Whether a user who may neither consume nor manage the queue sees only the jobs that it has sent, and their results. It is on in a new queue, and off in one from release 0.2. */
             private_jobs?: boolean | null;
+            /** @description The task that workers run for a message without the header `task`, such as a reading from a topic. It is called with the message's payload and topic. Unset by default. Null unsets it. */
+            default_task?: string | null;
         };
         /** @description A message in a queue, and its state. */
         QueuedMessage: components["schemas"]["Delivery"] & {
@@ -3845,6 +3890,8 @@ export interface components {
             overlap: components["schemas"]["OverlapPolicy"];
             /** @description What it has done so far. */
             status: components["schemas"]["ScheduleStatus"];
+            /** @description The users who have created, repeated or edited it. */
+            owners: components["schemas"]["ObjectOwner"][];
             /** @description The next occurrences in RFC 3339: five, or in a listing one. Empty if it is paused. */
             next: string[];
             /** @description Where `cron` means something else in other schedulers, and how to write it unambiguously. */
@@ -4160,6 +4207,24 @@ export interface components {
             /** @description Required for `progress`: any text, up to 256 bytes. */
             progress?: string | null;
         };
+        /** @description A shared object with its owners, in words. */
+        SharedObject: {
+            /** @description `subscription`, `binding`, `schedule`, `dead_letter_queue`, `dead_letter_exchange`, `exchange`, `queue` or `topic`. */
+            kind: string;
+            /** @description The object in words. */
+            description: string;
+            /** @description Its owners. The first is charged for it. */
+            owners: components["schemas"]["ObjectOwner"][];
+            /** @description Whether it is deleted with its last owner. */
+            ends_with_owners: boolean;
+        };
+        /** @description A page of the objects that a user owns. */
+        SharedObjects: {
+            /** @description The objects, by kind and name. */
+            objects: components["schemas"]["SharedObject"][];
+            /** @description The `after` of the next page, if there is one. */
+            next?: string | null;
+        };
         /** @description A WebSocket frame. */
         SocketFrames: {
             /**
@@ -4393,8 +4458,10 @@ export interface components {
             filter: string;
             /** @description What a publish does if the subscriber is full. */
             when_full: components["schemas"]["WhenFull"];
-            /** @description Whether publishes skip it, because the user who made it may no longer subscribe to the filter. */
+            /** @description Whether publishes skip it, because none of its owners may subscribe to the filter. */
             suspended: boolean;
+            /** @description The users who have made or repeated it. */
+            owners: components["schemas"]["ObjectOwner"][];
         };
         /** @description A page of subscriptions. */
         SubscriptionPage: {
@@ -4711,6 +4778,16 @@ export interface components {
             /** @description `no_such_client` or `inbox_full`. */
             code: string;
         };
+        /**
+         * @description A change to the settings of a namespace.
+         * @example {
+         *       "crosses_topics": true
+         *     }
+         */
+        UpdateNamespaceRequest: {
+            /** @description Whether its topics and the bindings of the exchange `amq.topic` get each other's messages. */
+            crosses_topics: boolean;
+        };
         /** @description A change to a user. Omitted fields keep their values. */
         UpdateUserRequest: {
             /** @description Replaces its roles. */
@@ -4845,4 +4922,5 @@ export const QUEUE_SETTINGS = [
     "declineTimeoutMs",
     "groupConcurrencyLimit",
     "privateJobs",
+    "defaultTask",
 ];

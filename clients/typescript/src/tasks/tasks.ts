@@ -246,7 +246,8 @@ export class Tasks {
     const handlers = Object.fromEntries(names.map((name) => [name, handler]));
     return new Worker(this.#client.context.transport, handlers, options, {
       complete,
-      policyOf: ({ message }) => this.#implementations.get(message.headers.task ?? message.headers["default-task"] ?? ""),
+      policyOf: ({ message }) =>
+        this.#implementations.get(message.headers.task ?? message.headers["default-task"] ?? ""),
       prepare: async (signal, defer) => {
         await this.#hooks.start();
         defer(() => this.#hooks.stop());

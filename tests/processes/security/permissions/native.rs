@@ -280,7 +280,7 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (AccessChange::CreateRole { role: new(), permissions: Vec::new() }, admin()),
         (AccessChange::UpdateRole { role: role(), permissions: ListChange::Add(vec![Permission::Admin]) }, admin()),
         (AccessChange::DeleteRole { role: role() }, admin()),
-        (AccessChange::HandOver { from: user(), to: user(), objects: Vec::new() }, admin()),
+        (AccessChange::HandOver { from: user(), to: "stranger".parse().expect("a name"), objects: Vec::new() }, admin()),
         (AccessChange::SetTopicCrossing { namespace: names.namespace.clone(), enabled: false }, cluster_admin()),
         (AccessChange::RevokeToken { token: fixture.token_id.parse().expect("an id") }, admin()),
         (AccessChange::CreateNamespace { namespace: new(), quotas: Vec::new() }, cluster_admin()),

@@ -31,7 +31,7 @@ fn objects_are_listed_and_outlast_their_user_after_a_hand_over() {
     };
     server.admin("PATCH", "/v1/users/alice", json!({ "disabled": true }));
     assert_eq!(publish(), 0);
-    let status = server.admin("GET", "/v1/status", Value::Null).to_string();
+    let status = server.admin("GET", "/v1/cluster", Value::Null).to_string();
     assert!(status.contains("the queue readings in namespace default has missed messages"), "{status}");
 
     let hand_over = |to| server.send(&server.admin_token, "POST", "/v1/users/alice/hand-over", &json!({ "to": to }));

@@ -241,7 +241,6 @@ fn certificate_of_a_removed_server_is_rejected_unless_a_member_uses_it() {
 
     let address = format!("127.0.0.1:{}", free_ports(1)[0]);
     cluster.run(&format!("cert issue server d={address}")).ok();
-    cluster.run(&format!("server add d={address}")).ok();
     lend(&cluster, "c");
     cluster.start_server("d", "");
     cluster.wait_for_log("d", "the certificate belongs to server c, which was removed");
@@ -249,6 +248,7 @@ fn certificate_of_a_removed_server_is_rejected_unless_a_member_uses_it() {
     cluster.kill("d");
     lend(&cluster, "b");
     cluster.start_server("d", "");
+    cluster.run(&format!("server add d={address}")).ok();
     cluster.addresses.insert("d", address);
     cluster.wait_until_ready();
     cluster.wait_for_log("d", "has recorded the key");

@@ -8,7 +8,7 @@ from typing import Unpack
 
 from .._arguments import instant, names
 from .._decode import decode
-from .._types import Identity, NamespaceInfo, NewToken, QuotaOptions, RoleInfo, TokenInfo, UserInfo
+from .._types import Identity, NamespaceInfo, NewToken, QuotaOptions, RoleInfo, SharedObject, TokenInfo, UserInfo
 from .base import Handle
 
 
@@ -64,6 +64,17 @@ class Access(Handle):
     def delete_user(self, name: str) -> None:
         """Deletes a user with its tokens, and closes its connections."""
         self._request("delete_user", name)
+
+    def objects(self, user: str) -> list[SharedObject]:
+        """Lists the subscriptions, bindings, schedules, routes, exchanges, queues and topics that a user owns."""
+        return decode(list[SharedObject], self._request("objects", user))
+
+    def hand_over(self, user: str, to: str) -> int:
+        """Makes `to` an owner of everything that `user` owns, in its place. Returns the number of objects.
+
+        It is rejected if an object would stop for lack of a permission. Some may have been handed over by then.
+        """
+        return decode(int, self._request("hand_over", user, to))
 
     def roles(self) -> list[RoleInfo]:
         """Lists the roles, including the built-in ones, sorted by name."""
@@ -125,6 +136,10 @@ class Access(Handle):
     def set_quotas(self, namespace: str, **quotas: Unpack[QuotaOptions]) -> None:
         """Changes the given quotas of a namespace. Idempotent."""
         self._request("set_quotas", namespace, quotas)
+
+    def set_topic_crossing(self, namespace: str, enabled: bool) -> None:
+        """Sets whether the topics of a namespace and the bindings of `amq.topic` get each other's messages."""
+        self._request("set_topic_crossing", namespace, enabled)
 
     def delete_namespace(self, name: str, *, with_contents: bool = False) -> None:
         """Deletes a namespace with its users, roles and tokens.
