@@ -387,6 +387,6 @@ def test_default_task_gets_the_payload_and_the_topic_of_a_plain_message(client: 
     queue.subscribe(f"{name}.>")
     for payload in ["not JSON", '{"celsius": 21.5}']:
         client.topic(f"{name}.7").publish(payload)
-    tasks.work(max_jobs=1)
-    eventually(lambda: client.queue(f"{name}.dlq").peek())
+    with tasks.background_worker():
+        eventually(lambda: stored and queue.info().dead_letters == 1)
     assert stored == [(Reading(21.5), f"{name}.7")]

@@ -113,7 +113,9 @@ class Routing(unittest.TestCase):
 
         self.assertEqual([depth(queue) for queue in ["amqp", "http", "native"]], [4, 4, 4])
         check(of_json(http("POST", "/v1/queues/http/receive", {"max_messages": 4})["messages"]))
-        check(of_json(map(json.loads, cli("queue", "receive", "native", "--count", "4", "--json").splitlines())))
+        check(of_json(map(json.loads, cli("queue", "peek", "native", "--json").splitlines())))
+        cli("work", "native", "--count", "4", "--", "sh", "-c", 'test "$RESTANTE_TOPIC" = "sensors.$(cat)"')
+        self.assertEqual(http("GET", "/v1/queues/native")["stats"]["counters"]["acked"], 4)
         fetched = [channel.basic_get("amqp", auto_ack=True) for _ in PROTOCOLS]
         self.assertEqual({method.exchange for method, _, _ in fetched}, {"amq.topic"})
         check(
