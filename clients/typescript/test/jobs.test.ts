@@ -146,14 +146,13 @@ test("the default task gets the payload and the topic of a plain message", async
   const client = cluster.connect(t);
   const tasks = new Tasks(client, { queues: { readings: { defaultTask: "store" } } });
   const stored: unknown[] = [];
-  const store = ({ payload, topic }: { payload: Uint8Array; topic?: string }) =>
-    void stored.push([[...payload], topic]);
+  const store = ({ payload, topic }: { payload: string; topic?: string }) => void stored.push([payload, topic]);
   tasks.task("store", store, { queue: "readings" });
   await tasks.worker().start();
   await client.queue("readings").subscribe("readings.>");
-  await client.send({ topic: "readings.7" }, new Uint8Array([255, 1]));
+  await client.send({ topic: "readings.7" }, "21.5");
   await until(() => stored.length > 0);
-  assert.deepEqual(stored, [[[255, 1], "readings.7"]]);
+  assert.deepEqual(stored, [["21.5", "readings.7"]]);
 });
 
 test("below feature level 3, only the new features fail", async (t) => {

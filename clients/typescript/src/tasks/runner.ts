@@ -93,7 +93,7 @@ export class Runner {
   #runDefault(job: Job, run: Run): unknown {
     const name = job.headers["default-task"];
     if (name === undefined) throw new DeadLetter("the message has no task header, and its queue has no defaultTask");
-    return this.#start(this.#find(name, job), job, run, { payload: job.bytes(), topic: job.topic });
+    return this.#start(this.#find(name, job), job, run, { payload: job.text(), topic: job.topic });
   }
 
   #start(task: Implementation, job: Job, run: Run, input: unknown): unknown {
