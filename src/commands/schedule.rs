@@ -42,7 +42,7 @@ pub struct Schedule {
 enum Command {
     /// Create a schedule, or replace its definition. Safe to run at every start of an application
     ///
-    /// A schedule that exists stays paused if it is, and keeps its place unless its timing changes. Whoever runs this
+    /// A schedule that exists stays paused if it is, and keeps its place unless its timing changes. The caller
     /// becomes one of its owners. A changed message or destination is sent only for the owners who have stated it since.
     Create(Box<Create>),
     /// List schedules with their next occurrence

@@ -424,12 +424,26 @@ test("a token is shown once, and revoked", async () => {
   await eventually(() => statusOf("queues", token), 401);
 });
 
+test("deleting a user names its objects, and hands them over", async () => {
+  await api("POST", "users", { name: "carol", roles: ["app"] });
+  const { token } = await api("POST", "tokens", { user: "carol" });
+  await call("PUT", "queues/audit/subscriptions/ledger", undefined, token);
+  await admin.go("access/users", "Access");
+  await admin.act("Edit carol", "Save", { Disabled: true });
+  await admin.see("These have stopped: subscription of queue audit to ledger");
+  await admin.act("Delete the user carol", "Delete", { "Hand its objects to": "robot" });
+  const owners = async () => (await api("GET", "topics/ledger/subscriptions")).subscriptions.map((it) => it.owners);
+  await eventually(owners, [[{ user: "robot", is_active: true }]]);
+});
+
 test("quotas are changed, and another namespace is selected", async () => {
   await admin.go("quotas", "Quotas");
   await admin.act("Edit cluster quotas", "Save", { "Size of an inbox or queue": "2 GiB" });
   assert.equal((await api("GET", "quotas")).inbox_bytes, 2 ** 31);
   await admin.act("Create namespace", "Create namespace", { Name: "shop", Storage: "64 MiB" });
   await admin.see("of 64 MiB", admin.row("shop"));
+  await admin.act("Edit the quotas of shop", "Save", { "Topics meet amq.topic": false });
+  await eventually(async () => (await api("GET", "namespaces/shop")).crosses_topics, false);
   await api("PUT", "queues/baskets?namespace=shop");
 
   await admin.go("queues", "Queues");

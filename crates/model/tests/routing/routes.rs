@@ -33,7 +33,7 @@ const TROUBLES: [Trouble; 5] = [Trouble::Full, Trouble::Forbidden, Trouble::Dele
 
 /// What becomes of the copies for a target in trouble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum Handling {
     Delivered,
     /// They are counted as skipped.
     Skipped,
@@ -43,9 +43,9 @@ enum Fate {
     Unrouted,
 }
 
-/// The fate for each of [`TROUBLES`], and the next kind. A new kind of route does not compile without its row.
-fn row(kind: RouteKind) -> ([Fate; 5], Option<RouteKind>) {
-    use Fate::*;
+/// The handling for each of [`TROUBLES`], and the next kind. A new kind of route does not compile without its row.
+fn row(kind: RouteKind) -> ([Handling; 5], Option<RouteKind>) {
+    use Handling::*;
     match kind {
         RouteKind::Subscription => ([Skipped, Skipped, Unrouted, Delivered, Skipped], Some(RouteKind::Binding)),
         RouteKind::Binding => ([Skipped, Skipped, Unrouted, Delivered, Skipped], Some(RouteKind::DeadLetter)),
@@ -126,7 +126,7 @@ fn with_routes(kind: RouteKind) -> (Log, ConnectionId) {
     (log, sender)
 }
 
-fn fate(kind: RouteKind, trouble: Trouble) -> Fate {
+fn handling(kind: RouteKind, trouble: Trouble) -> Handling {
     let (mut log, sender) = with_routes(kind);
     log.feed(sender, kind, "before");
     match trouble {
@@ -147,15 +147,15 @@ fn fate(kind: RouteKind, trouble: Trouble) -> Fate {
         log.declare_queue("own", &[]);
         log.feed(sender, kind, "later");
         assert!(log.payloads("own").is_empty(), "{kind:?}: a new queue has inherited the route");
-        return Fate::Unrouted;
+        return Handling::Unrouted;
     }
     let at_once = log.payloads("own").len();
     log.set("own", QueueSetting::MaxMessages(None));
     log.wait(0);
     match (at_once, log.payloads("own").len(), log.queue("own").counters.skipped) {
-        (3, 3, 0) => Fate::Delivered,
-        (1, 3, 0) => Fate::Parked,
-        (1, 1, 2) => Fate::Skipped,
+        (3, 3, 0) => Handling::Delivered,
+        (1, 3, 0) => Handling::Parked,
+        (1, 1, 2) => Handling::Skipped,
         counts => panic!("{kind:?} {trouble:?}: messages have vanished: {counts:?}"),
     }
 }
@@ -163,7 +163,7 @@ fn fate(kind: RouteKind, trouble: Trouble) -> Fate {
 #[test]
 fn trouble_of_a_target_stays_its_own() {
     for kind in kinds() {
-        assert_eq!(TROUBLES.map(|trouble| fate(kind, trouble)), row(kind).0, "{kind:?}");
+        assert_eq!(TROUBLES.map(|trouble| handling(kind, trouble)), row(kind).0, "{kind:?}");
     }
 }
 

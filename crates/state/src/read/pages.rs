@@ -35,7 +35,7 @@ pub(super) fn needs_steps() -> ErrorCode {
 pub(crate) fn is_visible(grants: &Grants, destination: &Destination) -> bool {
     let kind = match destination.role {
         Role::Client => Kind::Client,
-        // Whoever knows the name of a reply queue can send to it.
+        // Anyone who knows the name of a reply queue can send to it.
         Role::Queue if is_reply_queue(&destination.name) => return false,
         Role::Queue => Kind::Queue,
         Role::Topic => Kind::Topic,
