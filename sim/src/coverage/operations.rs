@@ -200,7 +200,7 @@ operations! {
     Query { query: Q::Access(Ask::Namespace(_)), .. } => "query namespace", FILTERED;
     Query { query: Q::Access(Ask::Identity), .. } => "query identity", FOR_ANYONE, INFALLIBLE;
     Query { query: Q::Access(Ask::HasPasswordHash { .. }), .. } => "query password hash";
-    Query { query: Q::Access(Ask::Objects { .. }), .. } => "query shared objects", INFALLIBLE;
+    Query { query: Q::Access(Ask::Objects { .. }), .. } => "query shared objects";
     Query { query: Q::Access(Ask::Check { .. }), .. } => "query check";
 }
 

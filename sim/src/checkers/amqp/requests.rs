@@ -241,6 +241,7 @@ impl<'a> Connection<'a> {
             Request::Get { queue, .. } | Request::Consume { queue, .. } if queue.as_str() != DIRECT_REPLY => {
                 vec![Need::On(Action::Consume, Kind::Queue, queue.to_string())]
             }
+            Request::Consume { .. } => vec![Need::AnyDestination],
             other => read_of(other).iter().flat_map(needs::query).collect(),
         };
         codes.extend(is_denied(audit, socket.record.id, &needs, asked.sent, at.at).then_some(403));
