@@ -78,10 +78,10 @@ impl Model {
             HeaderMatch::of(&binding.arguments)?;
         }
         let always_waits = self.follows_release_0_3();
-        if !always_waits {
+        let copies = self.copies_of_binding(namespace, &binding);
+        if !always_waits && copies.is_empty() {
             binding.when_full()?;
         }
-        let copies = self.copies_of_binding(namespace, &binding);
         if copies.iter().all(|id| self.bindings[id].owner != call.owner()) {
             self.check_storage(call, binding_cost(&binding))?;
             self.bindings.remove_where(|it| it.owner.namespace == namespace && it.binding == binding && it.is_orphan());

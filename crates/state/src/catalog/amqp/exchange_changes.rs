@@ -97,11 +97,12 @@ impl Catalog {
             HeaderMatch::of(&binding.arguments)?;
         }
         let may_skip = self.rules().isolates_targets();
-        if may_skip {
-            binding.when_full()?;
-        }
         let mut copies = Vec::from_iter(self.exchanges.copies(namespace, &binding));
         let existed = copies.iter().any(|(_, it)| !self.exchanges.is_orphan(it));
+        // A binding from release 0.3 may have any value in this argument, and its application repeats it.
+        if may_skip && !existed {
+            binding.when_full()?;
+        }
         if existed && copies.iter().any(|(_, it)| it.owner == owner) {
             return Ok(true);
         }

@@ -42,6 +42,9 @@ pub(in crate::v1::routes) fn complete_document(mut document: openapi::OpenApi) -
         if is_stream(path) {
             operation.security = Some(requirements(&["token", "password", "ticket"]));
         }
+        if path.contains("{queue}") || path == "/v1/delayed" {
+            add_error(operation, "409", "`locked`: the queue is exclusive to another user's connection.");
+        }
         add_error(operation, "401", "`unauthenticated`: the credentials are missing, wrong, expired or revoked.");
         add_error(
             operation,
