@@ -192,7 +192,8 @@ impl Replica {
     /// Returns why a peer whose certificate has this `key` must be rejected, if it must.
     pub fn check_key(&self, key: KeyFingerprint) -> Option<PeerRejection> {
         let server = self.store.state_machine.lock().removed_server_with_key(key)?.clone();
-        // A certificate that all servers share may have been renewed so recently that no member has declared it.
+        // Servers may share one certificate. After a renewal, the log may record its key only for the removed server, so
+        // this server always accepts the key that it uses itself.
         let is_own = self.settings.peer_tls().and_then(|tls| tls.peer_key()) == Some(key);
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

@@ -34,7 +34,8 @@ impl Model {
         Vec::from_iter(lanes.into_iter().map(|(target, letters)| (self.id_base.apply(Id(target)), letters)))
     }
 
-    /// Whether a queue's parked dead letters take at most half of its quota, with `more` that each cost `cost` bytes.
+    /// Whether the dead letters that a queue holds for blocked targets would stay within half of its quota after adding `more`
+    /// of them, each of `cost` bytes.
     pub(super) fn has_spare_quota(&self, queue: Id, more: u64, cost: u64) -> bool {
         let parked = self.parked_by(queue).map(|(_, it)| Load::of(&it.stored.message));
         let limit = self.limit(queue);

@@ -49,7 +49,7 @@ impl Model {
             && actor.subject.iter().filter_map(|it| it.claims()).all(|it| self.now.utc < it.expires_at)
     }
 
-    /// The users for whom an object may act, in the order in which it tries them.
+    /// The owners whose permissions a subscription, route or schedule may use, in the order in which they are checked.
     pub(crate) fn acting_for<'a>(&'a self, (first, others, editors): Owners<'a>) -> Vec<&'a Actor> {
         let is_editor = editors.is_empty() || editors.iter().any(|it| Owner::of(it) == *first);
         let others = if editors.is_empty() { others } else { editors };
@@ -68,7 +68,7 @@ impl Model {
         all
     }
 
-    /// The further owners of an object after `actor` has repeated it.
+    /// The co-owners of an object after `actor` has declared it again, which makes `actor` one of them.
     pub(in crate::rules) fn add_co_owner(&self, first: &Owner, others: &[Actor], actor: &Actor) -> Vec<Actor> {
         if Owner::of(actor) == *first { others.to_vec() } else { self.with_user(others, actor) }
     }

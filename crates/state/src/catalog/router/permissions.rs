@@ -54,7 +54,7 @@ impl<'a> Owners<'a> {
         Some(Self::new(of.details().routed_by?, &of.details().route_co_owners).edited_by(&of.details().route_editors))
     }
 
-    /// The users for whom the object may act, in the order in which it tries them.
+    /// The owners whose permissions the object may use, in the order in which they are checked.
     pub fn actors(self, catalog: &'a Catalog) -> impl Iterator<Item = &'a Actor> {
         // The account has the newest claims of the first owner.
         let is_first = move |actor: &Actor| Principal::of(actor) == self.first;
@@ -119,7 +119,7 @@ pub(crate) fn may_use_dead_letter_queue(grants: &Grants, of: &Destination) -> bo
         .is_none_or(|to| grants.allows(Action::Consume, kind, &of.name) && grants.allows(Action::Send, Kind::Queue, to))
 }
 
-/// Whether none of the users who chose a destination's dead-letter queue may still move messages there.
+/// Whether every user who configured the dead-letter queue of an inbox or a queue has lost the permission to use it.
 pub(crate) fn is_dead_letter_queue_suspended(catalog: &Catalog, of: &Destination) -> bool {
     let owners = Owners::of_dead_letter_queue(of).filter(|_| of.retry_policy().dead_letter_queue.is_some());
     owners.is_some_and(|owners| !owners.grants(catalog).any(|grants| may_use_dead_letter_queue(&grants, of)))

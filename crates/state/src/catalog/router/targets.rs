@@ -20,7 +20,7 @@ pub(crate) struct Target {
     pub policy: Option<Policy>,
 }
 
-/// The capacity that a message needs in one target.
+/// How much one message counts against the size limits of an inbox or a queue that it is routed to.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Load {
     /// What it counts against quotas without the fixed overhead, in bytes.

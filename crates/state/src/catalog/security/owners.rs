@@ -39,7 +39,7 @@ impl Catalog {
         !self.access.is_deleted(actor) && claims.is_none_or(|claims| self.utc < claims.expires_at)
     }
 
-    /// `others` after `acting` has repeated the object of `owner`, if that changes them.
+    /// The co-owners `others` with `acting` added, or `None` if `acting` already owns the object.
     pub(crate) fn co_owners_with(&self, owner: Principal, others: &CoOwners, acting: &Acting) -> Option<CoOwners> {
         others.lack(acting, owner).then(|| others.with(acting, |it| self.is_current(it)))
     }

@@ -257,7 +257,7 @@ impl Catalog {
         true
     }
 
-    /// Like [`Self::pass_on_subscription`], for a schedule.
+    /// Makes the next co-owner the first owner of a schedule. Returns `false` if there is none.
     pub(crate) fn pass_on_schedule(&mut self, id: Id) -> bool {
         let mut others = self.schedules.get(id).map(|stored| stored.co_owners.clone()).unwrap_or_default();
         let Some(owner) = self.promote(&mut others) else { return false };
@@ -269,7 +269,8 @@ impl Catalog {
         true
     }
 
-    /// Like [`Self::pass_on_subscription`], for the route to the dead-letter queue of the destination at `key`.
+    /// Makes the next co-owner the first owner of the dead-letter route of the inbox or queue at `key`. Returns `false` if
+    /// there is none.
     pub(crate) fn pass_on_route(&mut self, key: u32) -> bool {
         let mut others = self.destinations.get(key).details().route_co_owners.clone();
         let Some(owner) = self.promote(&mut others) else { return false };
