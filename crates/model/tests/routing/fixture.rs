@@ -18,7 +18,8 @@ use restante_proto::security::permission::Grants;
 use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry_with};
 use restante_proto::wire::client::SendFailure;
 use restante_proto::{
-    ErrorCode, FeatureLevel, IdBase, Name, Origin, ProducerId, RequestId, Scope, SendOutcome, Sequence, Time,
+    ErrorCode, FeatureLevel, IdBase, Name, Origin, ProducerId, RequestId, Scope, SendOutcome, Sequence, Stamp, Time,
+    Timestamp,
 };
 use restante_state::{MemoryStore, StateMachine, WorkLimits};
 
@@ -84,9 +85,13 @@ impl Log {
     }
 
     fn append(&mut self, after_ms: u64, follows_outage: bool, batches: &[Batch]) -> Vec<Event> {
+        self.append_at(self.model.now.plus_ms(after_ms), follows_outage, batches)
+    }
+
+    fn append_at(&mut self, stamp: Stamp, follows_outage: bool, batches: &[Batch]) -> Vec<Event> {
         let index = self.model.applied + 1;
         let mut effects = Vec::new();
-        let entry = encode_entry_with(self.model.now.plus_ms(after_ms), follows_outage, batches);
+        let entry = encode_entry_with(stamp, follows_outage, batches);
         self.state.apply_entry(index, &entry, &mut |effect| effects.push(format!("{effect:?}"))).unwrap();
         let steps = follow(&mut self.model, index, &entry, &effects).unwrap_or_else(|mismatch| panic!("{mismatch}"));
         steps.into_iter().flat_map(|step| step.events).collect()
@@ -119,6 +124,12 @@ impl Log {
     /// Like [`Self::wait`], for a time without a quorum.
     pub fn outage(&mut self, millis: u64) {
         self.append(millis, true, &[]);
+        self.wait(0);
+    }
+
+    /// Corrects UTC, while the elapsed time stands still.
+    pub fn set_utc(&mut self, utc: Timestamp) {
+        self.append_at(Stamp { utc, ..self.model.now }, false, &[]);
         self.wait(0);
     }
 

@@ -5,11 +5,11 @@ use restante_proto::queue::QueueSetting;
 use restante_proto::request::operation::Operation;
 use restante_proto::routing::{ConnectionId, ExchangeKind, RouteKind, TOPIC_EXCHANGE, Value};
 use restante_proto::security::access::{AccessChange, ListChange};
-use restante_proto::security::auth::Actor;
+use restante_proto::security::auth::{Actor, Claims, Subject, UserKind};
 use restante_proto::security::ownership::SharedObject;
 use restante_proto::security::permission::Permission;
 use restante_proto::wire::client::SendFailure;
-use restante_proto::{NamespaceId, SendOutcome, SendRejection};
+use restante_proto::{NamespaceId, SendOutcome, SendRejection, Timestamp};
 
 use crate::fixture::{Log, name, text};
 
@@ -185,6 +185,26 @@ fn route_outlasts_an_owner_if_it_was_repeated_or_handed_over() {
         log.feed(sender, kind, "deleted");
         assert_eq!(log.payloads("own"), ["disabled", "deleted"], "{kind:?}, repeated: {is_repeated}");
     }
+}
+
+#[test]
+fn dead_letters_move_when_a_corrected_clock_makes_the_jwt_of_their_route_valid_again() {
+    let mut log = Log::upgraded();
+    log.declare_queue("target", &[]);
+    let issued_at = log.model.now.utc;
+    let claims = Claims { roles: vec![name("app")], issued_at, expires_at: Timestamp(issued_at.0 + 10) };
+    let subject = Subject { namespace: NamespaceId::DEFAULT, name: name("bob"), kind: UserKind::External(claims) };
+    log.actor.subject = Some(subject.into());
+    let route = [("x-dead-letter-exchange", text("")), ("x-dead-letter-routing-key", text("target"))];
+    log.declare_queue("source", &[&route[..], &[("x-message-ttl", Value::Integer(20))]].concat());
+    log.actor = Actor::default();
+    let sender = log.connect();
+    log.publish(sender, "", "source", "expired").unwrap();
+    log.wait(30);
+    assert!(log.payloads("target").is_empty());
+
+    log.set_utc(issued_at);
+    assert_eq!(log.payloads("target"), ["expired"]);
 }
 
 #[test]

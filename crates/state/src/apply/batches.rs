@@ -30,8 +30,6 @@ pub(crate) fn apply_batches(
     effect: EffectSink<'_>,
 ) -> io::Result<()> {
     let mut acked = logs.index.counts.counters.acked;
-    // Loading a checkpoint wakes queues too, which must not make this replica differ from the others.
-    logs.catalog.waiting_letters.take_woken();
     outage_since.map_or(Ok(()), |since| logs.extend_after_outage(since))?;
     logs.catalog.restart_expiry(outage_since.is_some());
     logs.continue_trims(effect)?;

@@ -104,6 +104,10 @@ pub(crate) struct Catalog {
 
 impl Catalog {
     pub(crate) fn set_stamp(&mut self, stamp: Stamp) {
+        if stamp.utc < self.utc {
+            // The JWT of a route's owner may be valid again.
+            self.waiting_letters.wake_all();
+        }
         self.time = stamp.elapsed;
         self.utc = stamp.utc;
         self.utc_error_ms = stamp.utc_error_ms;

@@ -108,6 +108,8 @@ impl StateMachine {
         let (header, batches) = batch::decode_entry(entry)?;
         let previous = std::mem::replace(&mut self.catalog.applied, index);
         let outage_since = header.follows_outage.then_some(self.catalog.time);
+        // Loading a checkpoint wakes queues too, which must not make this replica differ from the others.
+        self.catalog.waiting_letters.take_woken();
         if header.time.elapsed >= self.catalog.time {
             self.catalog.set_stamp(header.time);
         }
