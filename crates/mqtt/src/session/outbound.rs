@@ -334,8 +334,10 @@ impl Outbound {
             properties,
         });
         if !publish.is_some_and(|publish| output.put_publish(publish)) {
-            let reason = "the message is too large for the MQTT client, or MQTT forbids its topic".to_owned();
-            return self.finish(place, Some(Nack::DeadLetter { reason }));
+            // `Nack::DeadLetter` would count as a consumer's rejection, after which a dead-letter exchange may route the message
+            // back to its queue. The server would then repeat that without end.
+            let error = Some("the message is too large for the MQTT client, or MQTT forbids its topic".to_owned());
+            return self.finish(place, Some(Nack::RetryUpTo { max_attempts: 1, delay_ms: None, error }));
         }
         self.on_sent(place, qos_pid);
         true

@@ -74,7 +74,7 @@ impl Held<'_> {
             (Duty::Claim, Some(Disposition::Claimed(source))) => self.source == Some(source),
             (_, None)
             | (Duty::Discard, Some(Disposition::Acked))
-            | (Duty::DeadLetter, Some(Disposition::Nacked(Nack::DeadLetter { .. })))
+            | (Duty::DeadLetter, Some(Disposition::Nacked(Nack::RetryUpTo { max_attempts: 1, .. })))
             | (Duty::Release, Some(Disposition::Nacked(Nack::Release))) => true,
             _ => false,
         }
