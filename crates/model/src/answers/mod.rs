@@ -233,7 +233,9 @@ impl Model {
             self.resolve(actor.namespace, of)?;
         }
         let mut found = Vec::new();
-        for destination in self.destinations.values().filter(|it| self.is_visible(actor, it)) {
+        // The queue of a direct reply-to is in no listing, but can be asked for by its name.
+        let is_named = |it: &Destination| it.namespace == actor.namespace && it.place().address == *of;
+        for destination in self.destinations.values().filter(|it| is_named(it) || self.is_visible(actor, it)) {
             for ((filter, _), subscribed) in destination.subscriptions.iter() {
                 let Place { id: subscriber_id, address: subscriber, .. } = destination.place();
                 if subscriber == *of || matches!(of, Address::Topic(topic) if covers(filter, topic)) {

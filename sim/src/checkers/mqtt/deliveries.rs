@@ -28,6 +28,8 @@ use crate::history::{Hangup, Label, Wire, brief};
 
 /// The server claims no further message from a group while this many are unacked.
 const CLAIMS_MAX: usize = 64;
+/// An MQTT 3 client gets no further message at QoS 2, and none from a group, while this many are unfinished.
+const MQTT_3_QOS_2_WINDOW: usize = 20;
 
 /// A PUBLISH that the client has read.
 pub(super) type Arrival<'a> = (Moment, &'a Publish);
@@ -413,9 +415,10 @@ impl<'a> Pair<'a> {
         packets.sort_by_key(|(moment, ..)| *moment);
         let mut in_use: BTreeSet<u16> = self.stay.session.releasing.iter().copied().collect();
         let mut full = Vec::new();
+        let full_at = if socket.is_v5() { CLAIMS_MAX.min(window) } else { MQTT_3_QOS_2_WINDOW };
         let mut previous = socket.opened.at;
         for (moment, is_sent, packet) in packets {
-            full.extend((in_use.len() >= CLAIMS_MAX.min(window)).then_some(previous..moment.at));
+            full.extend((in_use.len() >= full_at).then_some(previous..moment.at));
             previous = moment.at;
             match (is_sent, packet) {
                 (false, Packet::Publish(Publish { qos_pid: QosPid::Level1(id) | QosPid::Level2(id), .. })) => {
@@ -433,7 +436,7 @@ impl<'a> Pair<'a> {
                 _ => {}
             }
         }
-        full.extend((in_use.len() >= CLAIMS_MAX.min(window)).then_some(previous..socket.closed.at));
+        full.extend((in_use.len() >= full_at).then_some(previous..socket.closed.at));
         Ok(full)
     }
 
