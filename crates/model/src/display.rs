@@ -115,6 +115,9 @@ impl fmt::Display for Event {
             Self::Scheduled { delayed: Delayed { stored, to, is_waiting: true, .. } } => {
                 write!(f, "{} for {to} waits for other jobs", stored.message)
             }
+            Self::Continued { place, message, by } => {
+                write!(f, "{message} in {place} continues as job {} of {}", by.id, by.queue)
+            }
             Self::WaitEnded { place, message, cause } => write!(f, "the wait of {message} for {place} ended: {cause}"),
             Self::Scheduled { delayed: Delayed { stored, to, due, .. } } => {
                 write!(f, "{} was scheduled for {to} at {due}", stored.message)

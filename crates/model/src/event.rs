@@ -259,6 +259,8 @@ pub enum Event {
     Unscheduled { delayed: Delayed, cause: Removal },
     /// The dependencies of a job have ended its wait. What becomes of it follows, unless it is delayed from now on.
     WaitEnded { place: Place, message: Arc<Message>, cause: WaitEnd },
+    /// A job that is about to be acked was linked to its continuation `by`.
+    Continued { place: Place, message: Arc<Message>, by: restante_proto::job::dependencies::JobRef },
     /// A will is due. Its copies follow.
     WillPublished { namespace: NamespaceId, message: Arc<Message> },
     /// The last value of a topic was set, or was cleared or has expired.
@@ -322,6 +324,7 @@ impl Event {
             Self::Skipped { message, .. }
             | Self::WillPublished { message, .. }
             | Self::WaitEnded { message, .. }
+            | Self::Continued { message, .. }
             | Self::BackoffEnded { message, .. }
             | Self::LeaseExtended { message, .. }
             | Self::LeaseCancelled { message, .. }
@@ -344,6 +347,7 @@ impl Event {
             | Self::AttemptFailed { place, .. }
             | Self::Suspected { place, .. }
             | Self::WaitEnded { place, .. }
+            | Self::Continued { place, .. }
             | Self::BackoffEnded { place, .. }
             | Self::Leased { place, .. }
             | Self::LeaseExtended { place, .. }

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use restante_proto::job::declaration::ReleaseChange;
+use restante_proto::job::search::JobAction;
 use restante_proto::messaging::consumer::{Attach, ConsumerSource};
 use restante_proto::messaging::internal::is_reply_name;
 use restante_proto::messaging::mqtt_topic::address_of;
@@ -36,6 +37,8 @@ pub enum Need {
     SubscribeWithin(String),
     /// `send` or `consume` on this queue, to follow its jobs.
     Jobs(Name),
+    /// `manage` on this queue, or from feature level 4 on `send`, which covers the caller's own jobs.
+    Cancel(Name),
     /// Any permission on a queue or an exchange.
     Any(Kind, Name),
     /// `send` or `publish` on anything.
@@ -276,10 +279,11 @@ pub fn operation(operation: &Operation) -> Vec<Need> {
             manage_and_move(Client, client, settings.iter().filter_map(chosen_queue))
         }
         Operation::Redrive { queue, to, .. } => manage_and_move(Queue, queue, to.iter()),
-        Operation::DeleteQueue { queue }
-        | Operation::DeleteMessage { queue, .. }
-        | Operation::CancelJob { queue, .. }
-        | Operation::RunNow { queue, .. } => vec![on(Manage, Queue, queue)],
+        Operation::CancelJob { queue, .. } => vec![Need::Cancel(queue.clone())],
+        Operation::ChangeJobs(change) if change.action == JobAction::Cancel => vec![Need::Cancel(change.queue.clone())],
+        Operation::DeleteQueue { queue } | Operation::DeleteMessage { queue, .. } | Operation::RunNow { queue, .. } => {
+            vec![on(Manage, Queue, queue)]
+        }
         // The rules check the permission on the dead-letter queue.
         Operation::ChangeJobs(change) => vec![on(Manage, Queue, &change.queue)],
         Operation::PauseQueue { queue, .. } => vec![on(Consume, Queue, queue)],

@@ -14,7 +14,7 @@ use restante_proto::queue::{default_dead_letter_queue, kept_prefix};
 use restante_proto::routing::{BindingTarget, is_reply_queue};
 use restante_proto::security::auth::{Actor, Subject, UserKind};
 use restante_proto::security::permission::{Action, Kind, Permission};
-use restante_proto::{ErrorCode, Name, NamespaceId};
+use restante_proto::{ErrorCode, MessageId, Name, NamespaceId};
 
 use crate::filters::{overlap, with_parent};
 use crate::state::{ensure, malformed, valid_name};
@@ -381,6 +381,10 @@ impl Model {
             Need::Will(topic) => {
                 self.silences_denials(actor) || self.permits_in(actor, session, Action::Publish, Kind::Topic, topic)
             }
+            Need::Cancel(queue) => {
+                self.permits(actor, Action::Manage, Kind::Queue, queue)
+                    || (self.permits(actor, Action::Send, Kind::Queue, queue) && !self.follows_release_0_3())
+            }
             Need::Jobs(queue) => {
                 [Action::Send, Action::Consume].into_iter().any(|it| self.permits(actor, it, Kind::Queue, queue))
             }
@@ -496,10 +500,13 @@ impl Model {
             && self.permits(actor, Action::Monitor, destination.kind(), &destination.name)
     }
 
-    /// Whether an actor that may follow the jobs of a queue sees one from this sender.
-    pub fn shows_job(&self, actor: &Actor, of: &Destination, sender: Option<&Owner>) -> bool {
+    /// Whether an actor that may follow the jobs of a queue sees the job `id` from this sender.
+    pub fn shows_job(&self, actor: &Actor, of: &Destination, id: MessageId, sender: Option<&Owner>) -> bool {
+        self.is_own_job(&Owner::of(actor), self.job_key(of.id, id), sender) || self.shows_all_jobs(actor, of)
+    }
+
+    pub(crate) fn shows_all_jobs(&self, actor: &Actor, of: &Destination) -> bool {
         !of.queue.settings.private_jobs
-            || sender == Some(&Owner::of(actor))
             || [Action::Consume, Action::Manage].into_iter().any(|it| self.permits(actor, it, Kind::Queue, &of.name))
     }
 

@@ -66,8 +66,19 @@ fn histories_reach_every_cause() {
     assert_eq!(Vec::from_iter(endings), restante_model::Ending::ALL);
     assert_eq!(Vec::from_iter(sessions), restante_model::SessionEvent::ALL);
     let all = ["backpressure", "blocked", "group", "known key", "late", "long error", "overlap", "schedule", "suspect"];
-    let of_jobs =
-        ["barrier", "bulk action", "cycle", "merged", "missing", "not expecting", "not owner", "replaced", "slot"];
+    let of_jobs = [
+        "barrier",
+        "bulk action",
+        "continuation",
+        "redrive waits",
+        "cycle",
+        "merged",
+        "missing",
+        "not expecting",
+        "not owner",
+        "replaced",
+        "slot",
+    ];
     assert_eq!(features, BTreeSet::from_iter(all.into_iter().chain(of_jobs)));
     assert_eq!(Vec::from_iter(waits), WaitEnd::ALL);
 }
@@ -106,6 +117,8 @@ fn feature(event: &Event) -> Option<&'static str> {
             BadRelation::NotOwner => "not owner",
             BadRelation::TooManyDependents => return None,
         },
+        Event::Continued { .. } => "continuation",
+        Event::Scheduled { delayed } if delayed.redriven.is_some() => "redrive waits",
         Event::Unscheduled { cause: Removal::Acked, .. } => "barrier",
         Event::Removed { stored, .. } if stored.slot == Slot::Awaited => "slot",
         Event::Responded { result: Ok(Response::Operated(Outcome::Changed { changed: 1.., .. })), .. } => "bulk action",

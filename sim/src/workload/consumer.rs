@@ -185,6 +185,16 @@ impl Task {
         {
             self.call(&connection, Action::Operate(Operation::CancelJob { queue: queue.clone(), job })).await;
         }
+        // A task that returns a flow. The jobs of that flow compete with the others for the limits of their queues.
+        if matches!(consumer.source, Some(Source::Queue { .. }))
+            && next.is_none()
+            && consumer.progress.lock().deliveries.len() <= VARIED_DELIVERIES_MAX
+            && self.is_in_faults()
+            && self.uses(Feature::Tasks, 0.2)
+            && let Some(last) = self.send_jobs_of_flow(&connection).await
+        {
+            next = Some(Settle::Complete(last.to_continuation()));
+        }
         loop {
             let is_hoarded = self.rng.random_bool(consumer.temperament.hoarded_share);
             self.pause(if is_hoarded { self.plan().duration.0 } else { consumer.temperament.work_ms }).await;

@@ -139,9 +139,16 @@ impl Task {
         Some(())
     }
 
-    /// Sends a waiting job and then those that it expects, which may wait in turn. Like a producer that dies, it sometimes
-    /// stops halfway. Returns `None` if it has no publish ack for the first job.
+    /// Returns `None` if it has no publish ack for the first job.
     async fn send_flow(&mut self, connection: &Arc<Connection>) -> Option<()> {
+        let last = self.send_jobs_of_flow(connection).await?;
+        self.follow_job(connection, last.queue, last.id).await;
+        Some(())
+    }
+
+    /// Sends a waiting job and then those that it expects, which may wait in turn. Like a producer that dies, it sometimes
+    /// stops halfway. Returns the waiting job.
+    pub(super) async fn send_jobs_of_flow(&mut self, connection: &Arc<Connection>) -> Option<JobRef> {
         let (last, expects) = self.send_flow_step(connection, None).await?;
         let mut expecting = vec![last.clone(); expects];
         for _ in 1..FLOW_SENDS_MAX {
@@ -149,8 +156,7 @@ impl Task {
             let Some((job, expects)) = self.send_flow_step(connection, Some(dependent)).await else { break };
             expecting.extend(vec![job; expects]);
         }
-        self.follow_job(connection, last.queue, last.id).await;
-        Some(())
+        Some(last)
     }
 
     /// Returns the job, and how many of those that it expects a flow can send.

@@ -123,22 +123,22 @@ impl NamedJob {
 
     /// Waits until the job has ended, and prints how. Fails unless it was acked.
     pub(super) async fn print_end(&self, deadline: Option<Duration>, output: Output) -> Result<(), Failure> {
-        let info = self.wait(deadline).await?;
-        self.print(&info, output)?;
-        self.check_success(&info, deadline)
+        let (last, info) = self.wait(deadline).await?;
+        last.print(&info, output)?;
+        last.check_success(&info, deadline)
     }
 
     /// Prints the job's result, or with `--json` all that is known of the job. Fails unless the job was acked.
     pub async fn print_result(&self, wait: WaitArgs, output: Output) -> Result<(), Failure> {
-        let info = if wait.wait {
+        let (last, info) = if wait.wait {
             self.wait(wait.deadline).await?
         } else {
-            self.handle.follow(Duration::ZERO).await.context(self.cannot("read"))?
+            self.follow(Duration::ZERO).await.context(self.cannot("read"))?
         };
         if output.json {
-            self.print(&info, output)?;
+            last.print(&info, output)?;
         }
-        self.check_success(&info, wait.deadline)?;
+        last.check_success(&info, wait.deadline)?;
         match info.result.filter(|result| !output.json && !result.is_empty()) {
             Some(result) if io::stdout().is_terminal() => output::print(&(payload_text(&result) + "\n")),
             Some(result) => output::print_bytes(&result),
@@ -158,9 +158,15 @@ impl NamedJob {
         self.handle.info().await.context(self.cannot("read"))
     }
 
-    /// The job at its end, or after `deadline`. A debounced job stands for the one that has replaced it.
-    async fn wait(&self, deadline: Option<Duration>) -> Result<JobInfo, Failure> {
-        let waiting = self.handle.follow(deadline.unwrap_or(Duration::MAX));
+    /// A debounced job stands for the one that has replaced it, and a job that has continued for its continuation.
+    async fn follow(&self, limit: Duration) -> Result<(Self, JobInfo), Error> {
+        let (handle, info) = self.handle.follow_continuations(limit).await?;
+        Ok((Self { queue: handle.to_ref()?.queue, handle }, info))
+    }
+
+    /// The [last job](Self::follow) at its end, or after `deadline`.
+    async fn wait(&self, deadline: Option<Duration>) -> Result<(Self, JobInfo), Failure> {
+        let waiting = self.follow(deadline.unwrap_or(Duration::MAX));
         let mut interrupt = Interrupt::new()?;
         match interrupt.race(async { Ok(waiting.await) }).await {
             Ok(info) => info.context(self.cannot("wait for")),

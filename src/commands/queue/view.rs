@@ -82,8 +82,11 @@ fn setting_lines(queue: &QueueInfo) -> Vec<(&'static str, String)> {
     let concurrency = concurrency_limit.map(|max| format!("{} at a time", counted(max, "job")));
     let per_group = queue.settings.group_concurrency_limit.map(|max| format!("{} per group", counted(max, "job")));
     let visible = if queue.settings.private_jobs { "see only their own jobs" } else { "see all jobs and results" };
-    let results = result_ttl_ms
-        .map(|ttl| format!("kept for {}, up to {}", exact_duration(ttl), settings::limit_text(None, max_result_bytes)));
+    let keys = if queue.settings.unique_per_user { ", and have unique keys of their own" } else { "" };
+    let when_full = if queue.settings.drop_oldest_results { ", then drop the oldest" } else { "" };
+    let results = result_ttl_ms.map(|ttl| {
+        format!("kept for {}, up to {}{when_full}", exact_duration(ttl), settings::limit_text(None, max_result_bytes))
+    });
     let declines = queue.settings.decline_timeout_ms.map(|it| format!("dead-lettered after {}", exact_duration(it)));
     let lines = [
         ("lease", format!("{}, grace period {}", exact_duration(lease_ms), exact_duration(grace_ms))),
@@ -92,7 +95,7 @@ fn setting_lines(queue: &QueueInfo) -> Vec<(&'static str, String)> {
         ("limit", format!("{}, then {}", settings::limit_text(max_messages, max_bytes), overflow.name())),
         ("throttle", joined(&rate.into_iter().chain(concurrency).chain(per_group).collect::<Vec<_>>())),
         ("results", results.unwrap_or_else(|| "not kept".to_owned())),
-        ("senders", visible.to_owned()),
+        ("senders", format!("{visible}{keys}")),
     ];
     let default_task = queue.settings.default_task.as_ref().map(|task| ("default task", task.to_string()));
     lines.into_iter().chain(declines.map(|text| ("declines", text))).chain(default_task).collect()

@@ -1,5 +1,6 @@
 //! Following and changing a job by its id.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use restante_runtime as runtime;
 /// A job, by its queue and id. Any process can create the handle, which does not contact the cluster.
 ///
 /// Every method can fail with [`Error::InvalidName`], or be rejected with `NoSuchQueue` or `NoSuchJob`. Reading needs the
-/// permission `send` or `consume` on the queue, and changing needs `manage`.
+/// permission `send` or `consume` on the queue, and changing needs `manage`. With `send`, a user can cancel its own jobs.
 ///
 /// ```no_run
 /// # use restante_client::{Client, Error};
@@ -182,13 +183,32 @@ impl JobHandle {
         }
     }
 
-    /// [Waits](JobHandle::follow) until the job is acked, and returns its [result](crate::Job::complete). That is empty after a
+    /// Like [`JobHandle::follow`], but also goes on with the [continuation](JobRef::to_continuation) of an acked job. Returns the last
+    /// job that it has reached, which may be in another queue.
+    ///
+    /// # Errors
+    /// The same as [`JobHandle::wait_for`].
+    pub async fn follow_continuations(&self, limit: Duration) -> Result<(JobHandle, JobInfo), Error> {
+        let started = runtime::now();
+        let mut job = self.clone();
+        let mut seen = BTreeSet::from([self.to_ref()?]);
+        loop {
+            let info = job.follow(limit.saturating_sub(runtime::now().saturating_duration_since(started))).await?;
+            // A worker could name a job that leads back to this one.
+            match info.result.as_deref().and_then(JobRef::from_continuation).filter(|next| seen.insert(next.clone())) {
+                Some(next) => job = self.queue.client.queue(&next.queue).job(next.id),
+                None => return Ok((job.queue.job(info.id), info)),
+            }
+        }
+    }
+
+    /// [Waits](JobHandle::follow_continuations) until the job is acked, and returns its [result](crate::Job::complete). That is empty after a
     /// plain ack.
     ///
     /// # Errors
     /// [`Error::JobFailed`] if the job has ended in another way, or if the queue keeps no record of it.
     pub async fn result(&self) -> Result<Bytes, Error> {
-        match self.follow(Duration::MAX).await? {
+        match self.follow_continuations(Duration::MAX).await?.1 {
             JobInfo { state: JobState::Acked, result, .. } => Ok(result.unwrap_or_default()),
             info => Err(Error::JobFailed(Box::new(info))),
         }

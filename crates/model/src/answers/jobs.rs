@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use restante_proto::job::dependencies::{Dependency, JobRef};
 use restante_proto::job::search::{
     JobCount, JobCursor, JobDetails, JobFilter, JobPage, JobSearch, error_kind, start_of,
@@ -137,8 +138,9 @@ impl Model {
     }
 
     /// Whether the actor may read the arguments and the dependencies of a job.
-    fn shows_input(&self, actor: &Actor, of: &Destination, sender: Option<&Owner>) -> bool {
-        sender == Some(&Owner::of(actor)) || self.permits(actor, Action::Consume, Kind::Queue, &of.name)
+    fn shows_input(&self, actor: &Actor, of: &Destination, id: MessageId, sender: Option<&Owner>) -> bool {
+        self.is_own_job(&Owner::of(actor), self.job_key(of.id, id), sender)
+            || self.permits(actor, Action::Consume, Kind::Queue, &of.name)
     }
 
     fn may_follow_jobs(&self, actor: &Actor, of: &Destination) -> bool {
@@ -147,11 +149,25 @@ impl Model {
 
     pub(super) fn job_details(&self, actor: &Actor, queue: &Name, id: MessageId) -> Result<JobDetails, ErrorCode> {
         let of = self.queue(actor.namespace, queue)?;
-        let Some(at) = self.locate(of, id) else { return self.job(of, id).map(JobDetails::new) };
-        let mut job = self.job_at(of, at);
-        let sender = self.sender_at(of, at);
-        ensure(self.shows_job(actor, of, sender), ErrorCode::NoSuchJob { id })?;
-        let shown_bytes = if self.shows_input(actor, of, sender) { limits::SHOWN_PAYLOAD_BYTES_MAX } else { 0 };
+        let row = self.job_key(of.id, id);
+        let (mut job, sender) = match self.locate(of, id) {
+            Some(at) => (self.job_at(of, at), self.sender_at(of, at)),
+            // Those who wait for a job must be able to follow its continuations, even without records.
+            None => match (self.job(of, id)?, self.nodes.get(&row)) {
+                (_, Some(node @ Node { ended: Some(state), .. }))
+                    if node.continuation.is_some() || node.continues.is_some() =>
+                {
+                    let info = JobInfo { result: self.kept_result(node), ..JobInfo::new(id, *state) };
+                    (
+                        JobDetails { wait: node.waiter.as_ref().map(Waiter::progress), ..JobDetails::new(info) },
+                        node.sender.as_ref(),
+                    )
+                }
+                (forgotten, _) => return Ok(JobDetails::new(forgotten)),
+            },
+        };
+        ensure(self.shows_job(actor, of, id, sender), ErrorCode::NoSuchJob { id })?;
+        let shown_bytes = if self.shows_input(actor, of, id, sender) { limits::SHOWN_PAYLOAD_BYTES_MAX } else { 0 };
         job.arguments = job.arguments.slice_ref(start_of(&job.arguments, shown_bytes));
         for dependent @ (_, id) in
             self.dependents(self.job_key(of.id, id)).into_iter().take(limits::DEPENDENTS_SHOWN_MAX)
@@ -169,7 +185,7 @@ impl Model {
             let origin =
                 dead.and_then(|dead| self.resolve(of.namespace, &dead.origin).ok()).filter(|it| it.role == Role::Queue);
             self.may_follow_jobs(actor, of)
-                && self.locate(of, id).is_some_and(|at| self.shows_job(actor, of, self.sender_at(of, at)))
+                && self.locate(of, id).is_some_and(|at| self.shows_job(actor, of, id, self.sender_at(of, at)))
                 && !origin.is_some_and(|it| self.may_follow_jobs(actor, it) && self.dead_letter_queue(it) == of.name)
         };
         let mut names =
@@ -192,11 +208,26 @@ impl Model {
             let state = self.job_details(actor, &job.queue, id)?.info.state;
             return ensure(state != JobState::Forgotten, ErrorCode::WrongJobState { id, state }).map(|()| Vec::new());
         };
-        ensure(self.shows_input(actor, of, sender.as_ref()), ErrorCode::NoSuchJob { id })?;
+        ensure(self.shows_input(actor, of, id, sender.as_ref()), ErrorCode::NoSuchJob { id })?;
         Ok((0..)
             .zip(waiter.kept())
             .map(|(position, job)| self.describe_dependency(position, job, with_results))
             .collect())
+    }
+
+    /// The result that names the continuation of a job, or else the one that its node keeps.
+    fn kept_result(&self, node: &Node) -> Option<Bytes> {
+        let next =
+            node.continuation.and_then(|it| Some(JobRef { queue: self.queue_of(it.job)?.name.clone(), id: it.job.1 }));
+        next.map(|job| job.to_continuation()).or(node.result.clone())
+    }
+
+    /// The [`Self::kept_result`] of the last acked job among a job and its continuations. A barrier is only named.
+    fn final_result(&self, node: &Node) -> Option<Bytes> {
+        let has_result =
+            |it: &&Node| it.ended == Some(JobState::Acked) && it.waiter.iter().all(|it| !it.wait.is_barrier);
+        let chain = std::iter::successors(Some(node), |it| Some(&self.nodes[&it.continuation?.job]).filter(has_result));
+        self.kept_result(chain.take(1 + limits::CONTINUATIONS_FOLLOWED_MAX).last()?)
     }
 
     fn describe_dependency(&self, position: u32, job @ (_, id): JobKey, with_result: bool) -> Dependency {
@@ -215,7 +246,11 @@ impl Model {
             task: node.task.clone(),
             state: details.info.state,
             error: details.info.error,
-            result: of.and(node.result.clone()).filter(|_| with_result),
+            result: of.and(if with_result {
+                self.final_result(node)
+            } else {
+                node.continuation.and(self.kept_result(node))
+            }),
             wait: node.waiter.as_ref().map(Waiter::progress),
         }
     }
@@ -228,8 +263,9 @@ impl Model {
 
     /// The jobs on all pages of a search that began at the log index `as_of`, if the state does not change between them.
     pub fn search(&self, of: &Destination, filter: &JobFilter, as_of: u64) -> Vec<JobDetails> {
-        let scheduled =
-            self.scheduled.keys_where(|it| it.destination == Some(of.id)).into_iter().map(Location::Scheduled);
+        let mut scheduled = self.scheduled.keys_where(|it| it.destination == Some(of.id));
+        scheduled.sort_by_key(|key| self.scheduled[key].stored.message.id);
+        let scheduled = scheduled.into_iter().map(Location::Scheduled);
         let queued = of.messages.keys().copied().map(Location::Queued);
         let dead = self.dead_letters(of).filter(|(_, it)| it.failed_in <= as_of).map(|(at, _)| at);
         let ended =

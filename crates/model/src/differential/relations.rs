@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::job::JobState;
 use restante_proto::job::dependencies::{JobRef, JobTarget, OnFailure, Unique, UniqueMode, Wait};
 use restante_proto::job::search::{JobAction, JobChange, JobCursor, JobFilter, JobSearch};
+use restante_proto::job::{JobState, headers};
 use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::queue::{Nack, QueueSetting, Settlement};
-use restante_proto::request::command::Command;
+use restante_proto::request::command::{Command, decode_content, encode_content};
 use restante_proto::request::operation::Operation;
 use restante_proto::request::query::Query;
 use restante_proto::{Name, Timestamp};
@@ -48,7 +48,13 @@ impl Draw<'_> {
             21 => self.operate(Operation::PauseQueue { queue, duration_ms: dice.pick(&[0, 1, 10, 20]) }),
             _ => {
                 let limit = QueueSetting::GroupConcurrencyLimit(dice.pick(&[None, Some(1), Some(1), Some(2), Some(3)]));
-                self.operate(Operation::CreateQueue { queue, settings: vec![limit] })
+                let mut settings = vec![limit];
+                settings.extend(dice.one_in(6).then(|| QueueSetting::UniquePerUser(self.flag())));
+                if dice.one_in(4) {
+                    settings.push(QueueSetting::DropOldestResults(true));
+                    settings.push(QueueSetting::MaxResultBytes(Some(dice.pick(&[100, 400, 4000]))));
+                }
+                self.operate(Operation::CreateQueue { queue, settings })
             }
         }
     }
@@ -84,10 +90,33 @@ impl Draw<'_> {
     fn send_to(&self, target: JobTarget, mut options: SendOptions) -> Option<Bytes> {
         let (producer, sequence, confirmed) = self.numbering()?;
         let to = Target::Job(Arc::new(target));
-        options.idempotency_key = self.dice.one_in(12).then(|| self.dice.below(12).into());
+        options.idempotency_key = self.dice.one_in(8).then(|| self.dice.below(12).into());
         options.receipt = self.dice.one_in(60);
         options.packet_id = self.dice.rarely(|| 1);
-        encode(Command::SendWithOptions { producer, sequence, confirmed, to, options }, &[self.job_content(false)])
+        encode(Command::SendWithOptions { producer, sequence, confirmed, to, options }, &[self.related_content()])
+    }
+
+    /// A job that is running, or else any.
+    fn running_job(&self) -> JobRef {
+        let running = self.model.pending().filter(|(of, _, it)| of.namespace == self.actor.namespace && it.is_leased());
+        let running = running.map(|(of, _, it)| JobRef { queue: of.name.clone(), id: it.message.id });
+        self.dice.choose(running).filter(|_| !self.dice.one_in(8)).unwrap_or_else(|| self.any_job())
+    }
+
+    /// The content of a job, often with control headers.
+    pub(super) fn related_content(&self) -> Bytes {
+        let dice = self.dice;
+        let content = self.job_content(dice.one_in(4));
+        let (mut all, payload) = decode_content(&content).unwrap_or_default();
+        let running = || Some(self.running_job()).map(|job| format!("{}:{}", job.queue, job.id.0));
+        let mut add = |name: &str, value: Option<String>| all.extend(value.map(|value| (name.to_owned(), value)));
+        add(headers::CONTINUES_JOB, dice.one_in(4).then(running).flatten());
+        let continued = if self.flag() { format!(",{}", self.running_job().id.0) } else { String::new() };
+        add(headers::PARENT_JOB, dice.one_in(3).then(running).flatten().map(|parent| parent + &continued));
+        add(headers::FORMER_UNIQUE_KEY, dice.one_in(8).then(|| dice.pick(&["0", "0", "1", "x"]).to_owned()));
+        add(headers::IDEMPOTENCY_SCOPE, dice.one_in(4).then(|| dice.pick(&["queue", "queue", "all"]).to_owned()));
+        add(headers::IDEMPOTENCY_IGNORE, dice.one_in(4).then(|| "task, message-group,message-key".to_owned()));
+        encode_content(&all, &payload)
     }
 
     fn send_related(&self) -> Option<Bytes> {
@@ -117,21 +146,32 @@ impl Draw<'_> {
     fn send_unique(&self) -> Option<Bytes> {
         let options = SendOptions {
             delay_ms: self.dice.pick(&[0, 0, 20, 50]),
+            priority: self.dice.pick(&[0, 0, 1, 3]),
             ..self.dice.rarely(|| self.options()).unwrap_or_default()
         };
         let debounce = UniqueMode::Debounce { max_wait_ms: self.dice.mostly(options.delay_ms + self.millis()) };
-        let mode = self.dice.pick(&[UniqueMode::UntilStarted, UniqueMode::UntilEnded, debounce, debounce]);
-        let unique = Some(Unique { key: self.dice.pick(&[0, 0, 0, u128::MAX]), mode });
+        let mode = self.dice.pick(&[
+            UniqueMode::UntilStarted,
+            UniqueMode::UntilEnded,
+            UniqueMode::UntilEnded,
+            debounce,
+            debounce,
+        ]);
+        let unique = Some(Unique { key: self.dice.pick(&[0, 0, 0, 0, 1, u128::MAX]), mode });
         self.send_to(JobTarget { unique, ..JobTarget::new(self.busy_queue()) }, options)
     }
 
     fn finish_job(&self) -> Option<Bytes> {
         let (consumer, holder) = self.consumer()?;
-        let settlement = || match self.dice.below(6) {
+        let settlement = || match self.dice.below(9) {
             0 | 1 => {
                 Settlement::Nack(Nack::DeadLetter { reason: format!("Timeout: after {} s\nat line 1", self.millis()) })
             }
             2 => Settlement::Nack(Nack::RetryUpTo { max_attempts: 99, delay_ms: Some(self.millis()), error: None }),
+            3..6 => {
+                let unique = self.related(|node| node.unique.is_some()).filter(|_| self.dice.one_in(3));
+                Settlement::Complete(unique.unwrap_or_else(|| self.any_job()).to_continuation())
+            }
             _ => Settlement::Complete(vec![7; self.dice.pick(&[0, 3, 3, 1500])].into()),
         };
         let started = *self.dice.choose(holder.leases.keys())?;
@@ -152,6 +192,8 @@ impl Draw<'_> {
         let found = self.model.queue(self.actor.namespace, &queue).map(|of| self.model.search(of, &filter, u64::MAX));
         let mut jobs = dice.some(|| dice.choose(found.iter().flatten()).map_or_else(|| self.job().1, |it| it.info.id));
         jobs.extend(dice.rarely(|| self.any_job().id));
+        // A redriven job meets another of its key only if such jobs are preferred.
+        jobs.extend(self.related(|node| node.is_dead_letter && node.exclusion.is_some()).map(|job| job.id));
         let states = dice.rarely(|| dice.some(|| dice.pick(action.states()))).unwrap_or_default();
         JobChange { queue, action, jobs, states, as_of: self.as_of() }
     }
@@ -163,7 +205,8 @@ impl Draw<'_> {
         match dice.below(10) {
             0 => Query::Tasks(self.busy_queue()),
             1 => Query::JobQueues(self.any_job().id),
-            2 | 3 => Query::JobDetails(self.any_job()),
+            2 => Query::JobDetails(self.any_job()),
+            3 => Query::JobDetails(self.related(|node| node.ended.is_some()).unwrap_or_else(|| self.any_job())),
             4 | 5 => Query::Dependencies {
                 job: job(),
                 from: dice.pick(&[0, 0, 0, 1, 3]),

@@ -114,7 +114,7 @@ impl Model {
                     Need::On(Action::Manage | Action::Consume, Kind::Queue, queue) => {
                         self.check_exclusive_user(&call.actor, &queue)?
                     }
-                    Need::Jobs(queue) => self.check_exclusive_user(&call.actor, &queue)?,
+                    Need::Jobs(queue) | Need::Cancel(queue) => self.check_exclusive_user(&call.actor, &queue)?,
                     _ => {}
                 }
             }
@@ -164,7 +164,7 @@ impl Model {
             DeleteMessage { queue, id, offset } => self.delete_message(namespace, &queue, id, offset)?,
             CreateTopic { topic } if self.topic_id(namespace, &topic).is_ok() => return Err(ErrorCode::TopicExists),
             CreateTopic { topic } => self.ensure_topic(call, &Name::topic(&topic).map_err(malformed)?)?,
-            CancelJob { queue, job } => self.cancel_job(self.queue(namespace, &queue)?.id, job)?,
+            CancelJob { queue, job } => self.cancel_job(&call.actor, self.queue(namespace, &queue)?.id, job)?,
             PauseQueue { queue, duration_ms } => self.pause_queue(self.queue(namespace, &queue)?.id, duration_ms),
             PauseSchedule { name, paused } => {
                 self.pause_schedule(self.changeable_schedule(&call.actor, &name)?, paused)

@@ -10,7 +10,6 @@ use crate::{Destination, Kept, Model, ModelConsumer, Removal, Status, Stored, Ta
 impl Model {
     /// Sessions expire at the end of an entry instead, and idle producers by a `Tick`.
     pub(super) fn fire_timers(&mut self) {
-        self.forget_results();
         if self.paused_at.is_some() {
             self.expire_leases();
             self.end_backoffs();
@@ -24,6 +23,7 @@ impl Model {
             self.wake_queues();
             self.check_ages();
         }
+        self.forget_results();
     }
 
     /// The elapsed time at which the leader must propose an entry, because something is due.

@@ -163,7 +163,7 @@ pub struct Queue {
     /// The unfinished pass that applies the concurrency limit of groups, with its next offset.
     pub regrouping: Option<(Regrouping, Offset)>,
     /// The last job of each unique key until it ends, and when the first of the debounced jobs that it stands for was sent.
-    pub unique: Table<u128, (MessageId, Time)>,
+    pub unique: Table<crate::UniqueKey, (MessageId, Time)>,
     /// The running number of its next dead letter for an exchange.
     pub next_letter: u64,
     /// Since when its first dead letter could not be routed, and when that is tried again.

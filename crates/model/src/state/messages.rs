@@ -85,10 +85,7 @@ impl Message {
 
     /// Whether an MQTT client has published it at QoS 0.
     pub fn is_at_most_once(&self) -> bool {
-        let (headers, _) = restante_proto::request::command::decode_content(&self.content).unwrap_or_default();
-        headers
-            .first()
-            .is_some_and(|(name, value)| name == restante_proto::messaging::session::QOS_HEADER && value == "0")
+        restante_proto::messaging::session::is_at_most_once(&self.content)
     }
 }
 
@@ -302,18 +299,20 @@ pub struct Delayed {
     pub stored: Stored,
     /// How it changes the last value of its topic.
     pub last_value: Option<LastValue>,
-    /// Its sender. `None` if it was nacked.
+    /// Its sender. `None` if it was nacked or redriven.
     pub owner: Option<Owner>,
     /// When it was due, if it is suspended. `due` is then never reached.
     pub was_due: Option<Deadline>,
-    /// Whether it is a job that waits for others. `due` is then its timeout, or the end of its TTL.
+    /// Whether it is a job that waits for others or for its turn. `due` is then its timeout, or the end of its TTL.
     pub is_waiting: bool,
+    /// Set if it is a redriven job, to its failed attempts. They are shown again once it has entered its queue.
+    pub redriven: Option<Vec<Attempt>>,
 }
 
 impl Delayed {
     /// Whether it was nacked in an inbox.
     pub fn is_retry(&self) -> bool {
-        self.stored.history.deliveries > 0
+        self.stored.history.deliveries > 0 && self.redriven.is_none()
     }
 }
 

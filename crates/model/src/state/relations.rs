@@ -1,5 +1,7 @@
 //! Jobs that are unique, wait for others or are waited for.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use restante_proto::job::JobState;
 use restante_proto::job::dependencies::{OnFailure, Wait, WaitProgress};
@@ -9,6 +11,29 @@ use crate::{Deadline, Destination, Model, Owner, WaitEnd};
 
 /// The id of a job's queue without the cluster's base, and the job's own id. A restore changes neither.
 pub type JobKey = (u64, MessageId);
+
+/// The hash of a unique key, with its user if the queue scopes its keys by user.
+pub type UniqueKey = (Option<Owner>, u128);
+
+/// Why the jobs of a unique key run one at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Exclusion {
+    /// The key is held until the job has ended.
+    UntilEnded,
+    /// An older call must not run after a newer one.
+    Debounced,
+}
+
+/// The job with which an acked one has continued, as far as its changes have been passed on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Continuation {
+    /// That job.
+    pub job: JobKey,
+    /// Its [`Node::verdict`].
+    pub verdict: Verdict,
+    /// Its [`Node::is_over`].
+    pub is_over: bool,
+}
 
 /// What is kept of a job while it has a unique key, dependencies or dependents. It can outlast the job and its queue.
 #[derive(Debug, Clone, Default)]
@@ -23,8 +48,22 @@ pub struct Node {
     pub is_dead_letter: bool,
     /// Its result, while it has dependents.
     pub result: Option<Bytes>,
-    /// Its unique key, until it ends.
-    pub unique: Option<u128>,
+    /// Its unique key, until it has ended and no redrive can bring it back under that key.
+    pub unique: Option<UniqueKey>,
+    /// The mode of that key, if the job must not overlap with the key's other jobs.
+    pub exclusion: Option<Exclusion>,
+    /// Whether it is debounced, and its sender could consume its queue.
+    pub is_from_worker: bool,
+    /// Whether it is debounced, and was sent to continue a job that has a node. It is not replaced, because that job's ack will name it.
+    pub is_awaited: bool,
+    /// Its place in the line of its key, and the job that may enter its queue once it is the first: itself, or its redriven continuation.
+    pub in_line: Option<(u64, JobKey)>,
+    /// The job that its ack has named.
+    pub continuation: Option<Continuation>,
+    /// A job whose continuation it is.
+    pub continues: Option<JobKey>,
+    /// The sender of the job that it helps to continue.
+    pub requester: Option<Owner>,
     /// Its dependencies, until nobody can read them.
     pub waiter: Option<Waiter>,
 }
@@ -40,8 +79,12 @@ pub struct Waiter {
     pub removed: usize,
     /// When it fails if it still expects more.
     pub timeout_at: Time,
-    /// The end of its own delay.
+    /// Its delivery instant. Under the rules of 0.3, also the end of its delay.
     pub not_before: Option<Deadline>,
+    /// The delay that starts when it stops waiting, or 0.
+    pub delay_ms: u64,
+    /// The TTL that starts after that delay, or 0.
+    pub ttl_ms: u64,
     /// How its dependencies have ended its wait.
     pub end: Option<WaitEnd>,
 }
@@ -99,15 +142,36 @@ impl Node {
         match self.ended {
             None if self.waiting().is_some_and(is_held_up) => Verdict::Retryable,
             None => Verdict::Pending,
-            Some(JobState::Acked) => Verdict::Acked,
+            Some(JobState::Acked) => self.continuation.map_or(Verdict::Acked, |it| it.verdict),
             Some(_) if self.is_dead_letter && may_run => Verdict::Retryable,
             Some(state) => Verdict::Failed(state),
         }
     }
 
-    /// One for itself, and one for each dependency that it keeps.
+    /// Whether it has ended, and so has its continuation.
+    pub fn is_over(&self) -> bool {
+        self.ended.is_some() && self.continuation.is_none_or(|it| it.is_over)
+    }
+
+    /// Whether it keeps the other jobs of its key waiting.
+    pub fn is_active(&self) -> bool {
+        match self.continuation {
+            _ if self.ended.is_none() => true,
+            Some(next) if self.exclusion == Some(Exclusion::Debounced) => {
+                !next.is_over && next.verdict == Verdict::Pending
+            }
+            next => next.is_some_and(|it| !it.is_over),
+        }
+    }
+
+    /// The jobs of which it is a dependent.
+    fn awaited(&self) -> impl Iterator<Item = JobKey> {
+        self.waiter.iter().flat_map(Waiter::kept).chain(self.continuation.map(|it| it.job))
+    }
+
+    /// One for itself, and one for each dependency that it keeps and for its continuation.
     pub(crate) fn rows(&self) -> u64 {
-        1 + self.waiter.iter().flat_map(Waiter::kept).count() as u64
+        1 + self.awaited().count() as u64
     }
 
     /// What its queue is charged for it, in bytes.
@@ -127,11 +191,33 @@ impl Model {
         self.destinations.get(&self.id_base.apply(Id(log)))
     }
 
-    /// The jobs that keep this one as a dependency, oldest first.
+    /// The jobs that keep this one as a dependency or as their continuation, oldest first.
     pub fn dependents(&self, job: JobKey) -> Vec<JobKey> {
-        let mut all = self.nodes.keys_where(|node| node.waiter.iter().flat_map(Waiter::kept).any(|it| it == job));
+        let mut all = self.nodes.keys_where(|node| node.awaited().any(|it| it == job));
         all.sort_by_key(|(_, id)| *id);
         all
+    }
+
+    /// Whether `waiter` is `job` or waits for it, however indirectly. `None` if that takes more than `limit` dependents to tell.
+    pub fn waits_for(&self, waiter: JobKey, job: JobKey, limit: usize) -> Option<bool> {
+        let mut pending = vec![job];
+        let mut seen = BTreeSet::new();
+        let mut followed = 0;
+        while let Some(next) = pending.pop() {
+            if next == waiter {
+                return Some(true);
+            }
+            let dependents = self.dependents(next);
+            followed += dependents.len();
+            (followed <= limit).then_some(())?;
+            pending.extend(dependents.into_iter().filter(|it| seen.insert(*it)));
+        }
+        Some(false)
+    }
+
+    /// Whether `user` has sent a job, or the job that it helps to continue.
+    pub fn is_own_job(&self, user: &Owner, job: JobKey, sender: Option<&Owner>) -> bool {
+        sender == Some(user) || self.nodes.get(&job).is_some_and(|node| node.requester.as_ref() == Some(user))
     }
 
     pub(crate) fn nodes_in(&self, queue: Id) -> impl Iterator<Item = &Node> {

@@ -3,6 +3,9 @@
 //! A **waiting** job names **dependencies** that exist, and can expect a number of further ones, each of which is sent
 //! [`JobTarget::awaited_by`] it. It enters its queue once all of them are there and acked. Chains, groups and chords are built
 //! from that.
+//!
+//! An ack can name the job's **continuation** in its [result](JobRef::to_continuation). The job's dependents then wait for that, and
+//! its unique key is held until that has ended.
 
 use std::collections::BTreeSet;
 
@@ -26,6 +29,31 @@ pub struct JobRef {
     pub id: MessageId,
 }
 
+/// No other result that the task clients encode starts with a space.
+const CONTINUATION_PREFIX: &str = " {\"continued_as\":";
+
+impl JobRef {
+    /// The result with which a job is acked in order to continue with this one: a space, and then
+    /// `{"continued_as":{"queue":QUEUE,"id":ID}}`.
+    pub fn to_continuation(&self) -> Bytes {
+        let queue = serde_json::Value::from(self.queue.as_str());
+        format!("{CONTINUATION_PREFIX}{{\"queue\":{queue},\"id\":{}}}}}", self.id.0).into()
+    }
+
+    /// The inverse of [`Self::to_continuation`], or `None` for any other result.
+    #[inline]
+    pub fn from_continuation(result: &[u8]) -> Option<Self> {
+        #[derive(Deserialize)]
+        struct Pointer {
+            queue: String,
+            id: u64,
+        }
+        let pointer = result.strip_prefix(CONTINUATION_PREFIX.as_bytes())?.strip_suffix(b"}")?;
+        let Pointer { queue, id } = serde_json::from_slice(pointer).ok()?;
+        Some(Self { queue: Name::new(&queue).ok()?, id: crate::Id(id) })
+    }
+}
+
 /// The queue of a new job, and how that job relates to others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobTarget {
@@ -33,7 +61,7 @@ pub struct JobTarget {
     pub queue: Name,
     /// Merges the job with another that has the same key. Excludes `wait` and `awaited_by`.
     pub unique: Option<Unique>,
-    /// Makes the job wait for others. Its delay and its TTL still count from the send.
+    /// Makes the job wait for others. Its delay and its TTL count from the end of that wait, unless it has a delivery instant.
     pub wait: Option<Wait>,
     /// A waiting job that [expects](Wait::expects) this one as its next dependency. The caller must have sent that job, or have
     /// `manage` on its queue.
@@ -90,6 +118,9 @@ impl JobTarget {
 }
 
 /// A key under which a queue has one job at a time. Retries and redrives are never merged.
+///
+/// A merge gives the existing job the higher priority of the two, and if it is delayed the earlier due time. All users share a queue's
+/// keys, unless it has [`unique_per_user`](crate::queue::QueueSettings::unique_per_user).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unique {
     /// The [hash](crate::messaging::idempotency::key_hash) of the key.
@@ -103,10 +134,12 @@ pub struct Unique {
 pub enum UniqueMode {
     /// The send is merged into that job, unless it has started.
     UntilStarted,
-    /// The send is merged into that job, unless it has ended.
+    /// The send is merged into that job, unless it and its continuation have ended. The jobs of the key never overlap: one that is
+    /// redriven, or that the running one sends as its next run, waits for its turn.
     UntilEnded,
     /// The new job replaces that one, unless it has started. The send's delay is the quiet period. Replacing the job of another
-    /// user needs `manage` on the queue.
+    /// user needs `manage` on the queue, unless that user is a worker and the jobs are not private. The jobs of the key run one at a time and in
+    /// order, so a dead letter is not redriven once a newer job was sent.
     Debounce {
         /// The job is due at the latest this many milliseconds after the first one of its series was sent. After that it is no
         /// longer replaced, so that it keeps its place in a backlog.
@@ -211,6 +244,8 @@ pub enum BadRelation {
     #[error("expects no further job: it has all of its dependencies, or has failed or timed out")]
     NotExpecting,
     /// Another user has sent the other job.
-    #[error("belongs to another user; replacing it or adding to it needs `manage` on its queue")]
+    #[error(
+        "belongs to another user; replacing it or adding to it needs `manage` on its queue. To let senders replace the jobs of workers, turn off the queue's `private_jobs`; to keep users apart, turn on its `unique_per_user`"
+    )]
     NotOwner,
 }

@@ -7,6 +7,7 @@
 mod cron_dialects;
 pub mod declaration;
 pub mod dependencies;
+pub mod headers;
 pub mod schedule;
 pub mod search;
 pub mod statistics;

@@ -182,6 +182,12 @@ pub const EXPECTED_JOBS_MAX: u32 = 1_000_000;
 pub const EXPECT_TIMEOUT_MS_DEFAULT: u64 = 5 * 60 * 1000;
 /// Maximum number of dependencies that one search for a cycle follows.
 pub const CYCLE_SEARCH_MAX: usize = 2048;
+/// Number of a job's dependents that its ack examines, in case its continuation is among them. An ack cannot be rejected or deferred.
+pub const CONTINUATION_SEARCH_MAX: usize = 32;
+/// Number of continuations that a list of dependencies follows for each result. The reader follows the rest.
+pub const CONTINUATIONS_FOLLOWED_MAX: usize = 16;
+/// A queue that drops its oldest results keeps each for at least this many milliseconds, so that a waiting caller gets it.
+pub const RESULT_KEPT_MS_MIN: u64 = 1000;
 /// Number of dependents that the details of a job name.
 pub const DEPENDENTS_SHOWN_MAX: usize = 100;
 /// What each dependency counts against the storage limits, and each job that is unique, waits or is awaited, in bytes.

@@ -85,6 +85,16 @@ macro_rules! with_queue_settings {
                 DefaultTask(Option<Name>) default_task: Task = None, default_task,
                     ["default-task" "Run this task for messages that name none, with their payload and topic, or `none` [initially: none]"]
                     added "crate::release::v0_4";
+                /// Whether each user has unique keys of its own, so that the calls of different users are never merged. Off by default.
+                /// Jobs that were sent before a change keep their keys.
+                UniquePerUser(bool) unique_per_user: Switch = false, unique_per_user,
+                    ["unique-per-user" "Never merge the unique jobs of different users: `true` or `false` [initially: false]"]
+                    added "crate::release::v0_4";
+                /// Whether the queue deletes its oldest results when they reach `max_result_bytes`, instead of leasing nothing. It keeps
+                /// each for at least a second, for the callers that wait for it, and for as long as another job needs it. Off by default.
+                DropOldestResults(bool) drop_oldest_results: Switch = false, drop_oldest_results,
+                    ["drop-oldest-results" "Delete the oldest results when they reach their limit, instead of starting no jobs: `true` or `false` [initially: false]"]
+                    added "crate::release::v0_4";
             ]
         }
     };

@@ -67,7 +67,8 @@ impl Release {
                 Self::V0_4
             }
             ("Command", "DeclareKey") | ("PeerRejection", "RemovedCertificate") => Self::V0_4,
-            ("QueueSetting", "DefaultTask") | ("Sweep", "DeletedParkedLetters") => Self::V0_4,
+            ("QueueSetting", "DefaultTask" | "UniquePerUser" | "DropOldestResults") => Self::V0_4,
+            ("Sweep", "DeletedParkedLetters") => Self::V0_4,
             _ => Self::V0_2,
         }
     }

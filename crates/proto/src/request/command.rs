@@ -446,7 +446,7 @@ pub fn task_and_payload(content: &[u8]) -> (Option<&str>, &[u8]) {
 
 /// The value of the first header called `wanted` in a message's content, if it has one and is well formed up to there.
 #[inline]
-fn header<'a>(content: &'a [u8], wanted: &str) -> Option<&'a [u8]> {
+pub(crate) fn header<'a>(content: &'a [u8], wanted: &str) -> Option<&'a [u8]> {
     let (count, mut rest) = frame::take::<u32>(content).ok()?;
     for _ in 0..count {
         let ((name, value), after) = frame::take::<(&[u8], &[u8])>(rest).ok()?;

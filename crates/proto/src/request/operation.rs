@@ -481,10 +481,13 @@ impl Operation {
                 checker.require(Need::On(Action::Manage, Kind::Client, client))?;
                 settings.iter().try_for_each(|setting| check_retry_setting(checker, (Kind::Client, client), setting))
             }
-            Self::DeleteQueue { queue }
-            | Self::DeleteMessage { queue, .. }
-            | Self::CancelJob { queue, .. }
-            | Self::RunNow { queue, .. } => checker.require(manage_queue(queue)),
+            Self::CancelJob { queue, .. } => checker.require(Need::Cancel(queue)),
+            Self::ChangeJobs(change) if change.action == JobAction::Cancel => {
+                checker.require(Need::Cancel(&change.queue))
+            }
+            Self::DeleteQueue { queue } | Self::DeleteMessage { queue, .. } | Self::RunNow { queue, .. } => {
+                checker.require(manage_queue(queue))
+            }
             Self::ChangeJobs(change) => checker.require(manage_queue(&change.queue)),
             Self::PauseQueue { queue, .. } => checker.require(Need::On(Action::Consume, Kind::Queue, queue)),
             Self::PutSchedule { schedule, .. } => {

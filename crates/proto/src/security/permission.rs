@@ -592,6 +592,8 @@ pub enum Need<'a> {
     SubscribeWithin(&'a str),
     /// `send` or `consume` on a queue.
     Jobs(&'a str),
+    /// `manage` on a queue, or from feature level 4 on `send`. The state machine lets a sender cancel only its own jobs.
+    Cancel(&'a str),
     /// Any permission on a queue or an exchange. A denial names `monitor`.
     Any(Kind, &'a str),
     /// A permission on all clients.

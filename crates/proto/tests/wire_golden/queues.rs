@@ -200,7 +200,8 @@ goldens!(outcomes, "operation-outcomes.hex", Outcome: Done, Created, Removed, Re
 
 goldens!(settings, "queue-settings.hex", QueueSetting:
     LeaseMs, GraceMs, Retry, TtlMs, MaxMessages, MaxBytes, Overflow, Paused, RateLimit, ConcurrencyLimit, ResultTtlMs,
-    MaxResultBytes, DeclineTimeoutMs, GroupConcurrencyLimit, PrivateJobs, DefaultTask; [
+    MaxResultBytes, DeclineTimeoutMs, GroupConcurrencyLimit, PrivateJobs, DefaultTask, UniquePerUser,
+    DropOldestResults; [
     QueueSetting::LeaseMs(300),
     QueueSetting::GraceMs(300),
     QueueSetting::Retry(RetrySetting::MaxAttempts(Some(300))),
@@ -221,6 +222,8 @@ goldens!(settings, "queue-settings.hex", QueueSetting:
     QueueSetting::GroupConcurrencyLimit(Some(300)),
     QueueSetting::PrivateJobs(true),
     QueueSetting::DefaultTask(Some(name("store"))),
+    QueueSetting::UniquePerUser(true),
+    QueueSetting::DropOldestResults(true),
 ]);
 
 goldens!(job_states, "job-states.hex", JobState:
@@ -386,6 +389,8 @@ fn answer_examples() -> Vec<Answer> {
         group_concurrency_limit: None,
         private_jobs: false,
         default_task: None,
+        unique_per_user: false,
+        drop_oldest_results: false,
     };
     let schedule = ScheduleInfo {
         name: name("nightly"),

@@ -29,11 +29,10 @@ pub(super) fn admit(
     }
     let Some(mut budget) = logs.catalog.budget(command.context.namespace(), None) else { return Ok(()) };
     let caller = command.context.principal();
-    let key = command
-        .options
-        .idempotency_key
-        .map(|_| (logs.catalog.destinations.get(command.sender).account, IDEMPOTENCY_KEY_COST_BYTES));
-    let others = Vec::from_iter(messages.iter().flat_map(|(message, _)| other_charges(logs, message)).chain(key));
+    let holders =
+        command.options.idempotency_key.into_iter().flat_map(|_| fanout::idempotency_key_holders(logs, command));
+    let keys = holders.map(|holder| (logs.catalog.destinations.get(holder).account, IDEMPOTENCY_KEY_COST_BYTES));
+    let others = Vec::from_iter(messages.iter().flat_map(|(message, _)| other_charges(logs, message)).chain(keys));
     let copies =
         messages.iter().map(|(it, route)| cost(it) * route.recipients.iter().chain(&route.logs).count() as u64);
     let total = copies.chain(others.iter().map(|(_, bytes)| *bytes)).sum();

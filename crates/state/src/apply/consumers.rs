@@ -4,6 +4,7 @@ use std::io;
 use std::ops::Range;
 
 use rangemap::RangeMap;
+use restante_proto::job::dependencies::JobRef;
 use restante_proto::limits::usage::Resource;
 use restante_proto::limits::{CLOSED_GRACE_MS, CONSUMERS_MAX, LEASE_MS_MAX, PREFETCH_MAX, SHORT_ERROR_BYTES};
 use restante_proto::messaging::consumer::{Attach, Attached, ConsumerLabel};
@@ -229,11 +230,17 @@ fn apply_settlement(
     let lease_ms = logs.catalog.lease_ms(&taken.consumer);
     let after = |millis: u64| Time(logs.catalog.time.0.saturating_add(millis.min(LEASE_MS_MAX)));
     match settlement {
-        Settlement::Complete(result) if !lease.is_cancelled && logs.keeps_result(key, offset)? => {
-            if !budget::admits_result(logs, key, offset, result.len() as u64)? {
+        Settlement::Complete(result) if !lease.is_cancelled => {
+            let is_kept = logs.keeps_result(key, offset)?;
+            if is_kept && !budget::admits_result(logs, key, offset, result.len() as u64)? {
                 return Ok(false);
             }
-            logs.end_leases(taken, tags, Ending::Complete(result), emit)?
+            if let Some(next) = JobRef::from_continuation(result)
+                && logs.catalog.rules().follows_continuations()
+            {
+                logs.continue_job(key, offset, &next, taken.consumer.principal)?;
+            }
+            logs.end_leases(taken, tags, if is_kept { Ending::Complete(result) } else { Ending::Ack }, emit)?
         }
         Settlement::Ack | Settlement::Complete(_) => logs.end_leases(taken, tags, Ending::Ack, emit)?,
         Settlement::Nack(Nack::Decline { build, reason }) => {

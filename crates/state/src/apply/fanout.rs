@@ -2,6 +2,7 @@
 
 use std::io;
 
+use restante_proto::job::headers::shares_idempotency_key;
 use restante_proto::limits::{FANOUT_ENTRY_MAX, FANOUT_MAX, LAST_VALUES_MAX, SCHEDULED_MAX};
 use restante_proto::messaging::session::is_at_most_once;
 use restante_proto::messaging::sharing::{DeliveryOutcome, LastValue, SendOptions, Target, Unreached};
@@ -229,7 +230,7 @@ pub(super) fn store(
     })
 }
 
-/// Stores a job that waits for others, for the queue at `key`.
+/// Stores a job that waits for others or for its turn, for the queue at `key`.
 pub(super) fn store_waiting(
     logs: &mut Logs<'_>,
     send: &Outgoing<'_>,
@@ -240,6 +241,19 @@ pub(super) fn store_waiting(
     logs.free_capacity(key, send.bytes(), 0, emit)?;
     logs.catalog.count_sent(send.sender, 1);
     schedule(logs, send, &[key], &labels_of(send.sizes, send.contents), timeout, true)
+}
+
+/// The destinations that store the idempotency key of `send`: its sender, and its queue if all senders share the key.
+pub(super) fn idempotency_key_holders(logs: &Logs<'_>, send: &Outgoing<'_>) -> impl Iterator<Item = u32> + use<> {
+    let queue = match &send.to {
+        Target::Queue(name) => Some(*name),
+        Target::Job(job) => Some(job.queue.as_str()),
+        _ => None,
+    };
+    let shared = queue
+        .filter(|_| logs.catalog.rules().reads_control_headers() && shares_idempotency_key(send.contents))
+        .and_then(|queue| logs.catalog.usable_queue(send.context.namespace(), queue));
+    [send.sender].into_iter().chain(shared)
 }
 
 /// The origin of the messages of a command, if a queue is among their recipients.
@@ -341,6 +355,7 @@ fn schedule(
             span: Span::single(send.context.id),
             labels: labels.first().copied().unwrap_or_default(),
             is_waiting,
+            redriven: None,
             history: None,
             owner: Some(send.context.principal()),
             was_due: None,

@@ -23,17 +23,41 @@ const JOB_ROWS: u64 = 4;
 
 pub(super) fn cancel_job(
     logs: &mut Logs<'_>,
-    (namespace, queue): (NamespaceId, &str),
+    context: CommandContext<'_>,
+    queue: &str,
     id: MessageId,
     emit: EffectSink<'_>,
 ) -> Result<Outcome, RequestError> {
-    let key = logs.catalog.queue_key(namespace, queue)?;
+    let key = logs.catalog.queue_key(context.namespace(), queue)?;
+    check_owner(logs, context, key, &[id])?;
     match logs.catalog.job(logs.index, key, id)? {
         Some(job) if job.info.state == JobState::Cancelled => {}
         job => cancel(logs, key, &unless_ended(job, id)?, emit)?,
     }
     logs.issue_due_receipts(emit);
     Ok(Outcome::Done)
+}
+
+/// Checks that the caller may cancel those of `ids` that the queue at `key` knows. Without `manage`, they must be its own.
+fn check_owner(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    key: u32,
+    ids: &[MessageId],
+) -> Result<(), RequestError> {
+    let queue = logs.catalog.destinations.get(key);
+    let grants = logs.catalog.access.grants_of_actor(&context.acting.actor);
+    if !logs.catalog.rules().checks_job_owners() || grants.allows(Action::Manage, Kind::Queue, &queue.name) {
+        return Ok(());
+    }
+    for id in ids {
+        if let Some(job) = logs.catalog.find_job(logs.index, key, *id)?
+            && !logs.index.jobs.is_own([queue.log_id().0, id.0], job.sender(logs.index)?, context.principal())?
+        {
+            grants.require(Action::Manage, Kind::Queue, &queue.name)?;
+        }
+    }
+    Ok(())
 }
 
 fn unless_ended(job: Option<FoundJob>, id: MessageId) -> Result<FoundJob, ErrorCode> {
@@ -106,6 +130,9 @@ pub(super) fn change_jobs(
             Kind::Queue,
             &dead_letters,
         )?;
+    }
+    if change.action == JobAction::Cancel {
+        check_owner(logs, context, key, &change.jobs)?;
     }
     let as_of = change.as_of.unwrap_or(u64::MAX);
     let mut changed = 0;

@@ -23,7 +23,10 @@ struct ExclusiveQueues<'a> {
 
 impl Authorizer for ExclusiveQueues<'_> {
     fn require(&mut self, need: Need<'_>) -> Result<(), ErrorCode> {
-        if let Need::On(Action::Manage | Action::Consume, Kind::Queue, queue) | Need::Jobs(queue) = need {
+        if let Need::On(Action::Manage | Action::Consume, Kind::Queue, queue)
+        | Need::Jobs(queue)
+        | Need::Cancel(queue) = need
+        {
             self.checked = self.catalog.check_exclusive_user(self.actor, queue);
         }
         self.checked.clone()
@@ -152,7 +155,7 @@ fn apply_operation(
             Ok(accounts::delete_session(logs, key, emit).map(|()| Outcome::Done)?)
         }
         Operation::DeleteLastValues { filter } => Ok(logs.delete_last_values(namespace, &filter)?),
-        Operation::CancelJob { queue, job } => jobs::cancel_job(logs, (namespace, &queue), job, emit),
+        Operation::CancelJob { queue, job } => jobs::cancel_job(logs, context, &queue, job, emit),
         Operation::ChangeJobs(change) => jobs::change_jobs(logs, context, &change, emit),
         Operation::PauseQueue { queue, duration_ms } => queues::pause_queue(logs, namespace, &queue, duration_ms),
         Operation::RunNow { queue, job } => jobs::run_now(logs, (namespace, &queue), job, emit),

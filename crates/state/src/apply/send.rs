@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
+use restante_proto::job::headers::{has_control_headers, identifying_content, without_control_headers};
 use restante_proto::limits::{FANOUT_ENTRY_MAX, IDEMPOTENCY_KEY_COST_BYTES};
 use restante_proto::messaging::session::{is_at_most_once, may_close_connection};
 use restante_proto::messaging::sharing::{SendOptions, Target};
@@ -101,6 +102,12 @@ impl<'a> Messages<'a> {
             let key = keys.next().map_or(0, |key| xxh3_64_with_seed(&key.0.to_le_bytes(), 6));
             xxh3_64(&without_trace_headers(content)) ^ shared ^ key
         })
+    }
+
+    /// The digest of the only message, if it had this content.
+    fn digest_with(self, content: &[u8]) -> u64 {
+        let sizes = &[content.len() as u32];
+        Messages { sizes, contents: content, ..self }.digests().fold(0, combine_digests)
     }
 
     /// The hash that scopes the idempotency keys to their destination. Several clients are one destination in any order.
@@ -330,9 +337,11 @@ impl<'a> Sending<'a> {
         let mut digests = Vec::with_capacity(messages.len());
         let offsets = logs.catalog.destinations.get(recipient).inbox.end() + 1..;
         let places = offsets.zip(self.context.id.0..);
+        let reads_headers = logs.catalog.rules().reads_control_headers();
+        let mut rest = messages;
         for ((key, digest), (offset, message)) in messages.keys.iter().zip(messages.digests()).zip(places) {
             let id = logs.key_id(self.sender, key.0 ^ scope);
-            if logs.index.keys.get(id)?.is_some() {
+            if (reads_headers && has_control_headers(rest.split_to(1).contents)) || logs.index.keys.get(id)?.is_some() {
                 break;
             }
             logs.store_key(self.sender, id, digest, SendAck::new(SendOutcome::Accepted(Offset(offset)), Id(message)))?;
@@ -482,7 +491,7 @@ impl<'a> Sending<'a> {
             Err(NotSent::Busy)
         } else {
             logs.work.sending = 1;
-            let sent = self.once_per_key(logs, &send, messages.key_scope(), emit);
+            let sent = self.once_per_key(logs, &send, messages, emit);
             if fans_out {
                 logs.spend_fanout((Task::Fanout, self.context.namespace()), messages.len());
             }
@@ -549,19 +558,35 @@ impl<'a> Sending<'a> {
         &self,
         logs: &mut Logs<'_>,
         send: &Outgoing<'_>,
-        key_scope: u128,
+        message: Messages<'a>,
         emit: EffectSink<'_>,
     ) -> Result<SendAck, NotSent> {
-        let id = send.options.idempotency_key.map(|key| logs.key_id(self.sender, key ^ key_scope));
-        match id.map(|id| logs.index.keys.get(id)).transpose()? {
-            Some(Some(first)) if first.digest == send.digest => {
-                return Ok(SendAck { outcome: first.outcome, message: first.message, duplicate: true });
+        let mut new_key = None;
+        if let Some(key) = send.options.idempotency_key {
+            let hash = key ^ message.key_scope();
+            let holders = fanout::idempotency_key_holders(logs, send);
+            let ids = Vec::from_iter(holders.map(|holder| (holder, logs.key_id(holder, hash))));
+            let first = ids.iter().find_map(|(_, id)| logs.index.keys.get(*id).transpose()).transpose()?;
+            let is_controlled = logs.catalog.rules().reads_control_headers()
+                && !matches!(send.to, Target::AckAndSend(_))
+                && has_control_headers(send.contents);
+            let digest =
+                if is_controlled { message.digest_with(&identifying_content(send.contents)) } else { send.digest };
+            // The first send may have reached a server of 0.3, or come from a client of 0.3.
+            let is_retry_of = |first: u64| {
+                [digest, send.digest].contains(&first)
+                    || is_controlled && first == message.digest_with(&without_control_headers(send.contents))
+            };
+            match first {
+                Some(first) if is_retry_of(first.digest) => {
+                    return Ok(SendAck { outcome: first.outcome, message: first.message, duplicate: true });
+                }
+                Some(_) => return Err(SendRejection::KeyReused.into()),
+                None if ids.iter().any(|(holder, _)| logs.keys_left(*holder) == 0) => {
+                    return Err(SendRejection::TooManyKeys { limit: logs.key_limit() }.into());
+                }
+                None => new_key = Some((ids, digest)),
             }
-            Some(Some(_)) => return Err(SendRejection::KeyReused.into()),
-            Some(None) if logs.keys_left(self.sender) == 0 => {
-                return Err(SendRejection::TooManyKeys { limit: logs.key_limit() }.into());
-            }
-            _ => {}
         }
         let outcome = match &send.to {
             Target::AckAndSend(operation) => ack_and_send::ack_and_send(logs, send, operation, emit)?,
@@ -577,7 +602,9 @@ impl<'a> Sending<'a> {
             }
         };
         let ack = SendAck::new(outcome, send.context.id);
-        id.map_or(Ok(()), |id| logs.store_key(self.sender, id, send.digest, ack))?;
+        if let Some((ids, digest)) = new_key {
+            ids.into_iter().try_for_each(|(holder, id)| logs.store_key(holder, id, digest, ack))?;
+        }
         send.options.packet_id.into_iter().for_each(|id| logs.catalog.record_packet_id(self.producer_key, id));
         Ok(ack)
     }

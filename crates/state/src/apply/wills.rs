@@ -87,6 +87,7 @@ pub(super) fn schedule_will(
         is_at_most_once,
         listed_in,
         is_waiting: false,
+        redriven: None,
     };
     logs.reserve_for(&delayed)?;
     logs.index.insert_delayed(deadline, delayed)

@@ -446,6 +446,9 @@ pub(crate) struct QueueJobs {
     pub listed_from: Option<u64>,
     pub paused_until: Time,
     pub regrouping: Option<Regrouping>,
+    /// The position of the next job that joins the line of a unique key.
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub next_position: u64,
 }
 
 /// A pass over a queue whose groups have a new concurrency limit, with its next offset.

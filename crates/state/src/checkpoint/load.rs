@@ -340,6 +340,7 @@ impl Loader {
             | Kind::KeptResult
             | Kind::WaitingLetter
             | Kind::ParkedLetter
+            | Kind::InLine
             | Kind::Head
             | Kind::HeldSlots
             | Kind::SlotWaiter

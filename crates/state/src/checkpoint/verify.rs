@@ -21,7 +21,7 @@ use crate::index::log::{CopyKind, LogId, SpanRow};
 use crate::index::ranks::{RANK_LEVELS, RankNode};
 use crate::index::ready::ReadyRange;
 use crate::index::records::{self, BadRecord, Kind};
-use crate::index::relations::{Dependent, DependsOn, KeptResult, Mark, Node, UniqueJob};
+use crate::index::relations::{Dependent, DependsOn, InLine, KeptResult, Mark, Node, UniqueJob};
 use crate::index::remembered::RequestResult;
 use crate::index::results::{EndOrder, EndedJobs};
 use crate::index::runs::Run;
@@ -77,9 +77,11 @@ enum Relation {
     Slots,
     /// A queue counts its waiting dead letters.
     Letters,
+    /// A node that has a position is in the line of its key.
+    Lines,
 }
 
-const MISMATCHES: [&str; 21] = [
+const MISMATCHES: [&str; 22] = [
     "the runs do not match the spans and timers that refer to them",
     "the runs do not match the retained messages",
     "the runs do not match the stored contents",
@@ -101,6 +103,7 @@ const MISMATCHES: [&str; 21] = [
     "the dead letters do not match the lists of their tasks",
     "the slots of groups do not match the annotations",
     "the queues do not match their waiting dead letters",
+    "the lines of unique keys do not match the nodes",
 ];
 
 #[derive(Default)]
@@ -265,6 +268,8 @@ impl Verifier {
             Kind::Node => {
                 let node: Node = decode(&mut found.nodes, key, value)?;
                 self.add(Relation::Dependents, second, node.dependents);
+                node.continuation.into_iter().for_each(|it| self.subtract(Relation::Dependents, !it.job[1], second));
+                node.position.into_iter().for_each(|position| self.add(Relation::Lines, log ^ position, second));
                 self.add(Relation::Nodes, !log ^ second, node.result_bytes.map_or(0, |bytes| u64::from(bytes) + 1));
                 (Relation::Nodes, log, live * node.counted_bytes())
             }
@@ -291,6 +296,9 @@ impl Verifier {
                 let parked: ParkedLetter = decode(&mut found.parked, key, value)?;
                 self.subtract(Relation::PendingCopies, parked.letter.span.run.0, 1);
                 (Relation::Letters, log, live)
+            }
+            Kind::InLine => {
+                decode(&mut found.lines, key, value).map(|it: InLine| (Relation::Lines, log ^ fourth, it.id.0))?
             }
             Kind::Mark => return decode::<Mark>(&mut found.marks, key, value).map(drop),
             Kind::UniqueJob => return decode::<UniqueJob>(&mut found.unique, key, value).map(drop),

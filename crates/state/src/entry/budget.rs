@@ -60,6 +60,8 @@ pub(crate) enum Task {
     Release,
     /// Passes the changes of jobs on to those that depend on them.
     UpdateDependents,
+    /// Links acked jobs to their continuations. It is never put off, so it must not use the reserve of another task.
+    LinkContinuations,
 }
 
 impl Task {
@@ -70,7 +72,7 @@ impl Task {
     /// The rows that 0.2 allows, in place of a share of the budget.
     fn previous_limit(self) -> u64 {
         match self {
-            Self::Redrive | Self::DeadLetter | Self::UpdateDependents => 2048,
+            Self::Redrive | Self::DeadLetter | Self::UpdateDependents | Self::LinkContinuations => 2048,
             Self::WakeQueues | Self::EndSessions | Self::Remove | Self::Delete | Self::Continue => 4096,
             Self::CheckLeases | Self::Sweep | Self::SweepDelayed | Self::Cancel => 8192,
             Self::Deliver | Self::Expire | Self::Evict | Self::EndBackoffs | Self::Drop => 16_384,

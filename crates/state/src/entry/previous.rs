@@ -136,4 +136,25 @@ impl Rules {
     pub fn locks_exclusive_queues(self) -> bool {
         !self.is_before_0_4
     }
+
+    /// 0.3 releases the dependents of a job at its ack, even if it has continued, and counts the delay and the TTL of a waiting job
+    /// from its send.
+    pub fn follows_continuations(self) -> bool {
+        !self.is_before_0_4
+    }
+
+    /// 0.3 checks a unique key only at a send, leaves a job unchanged by a merge, and needs `manage` to replace a worker's job.
+    pub fn holds_unique_keys(self) -> bool {
+        !self.is_before_0_4
+    }
+
+    /// 0.3 treats the [control headers](restante_proto::job::headers) like any others.
+    pub fn reads_control_headers(self) -> bool {
+        !self.is_before_0_4
+    }
+
+    /// 0.3 cancels any job, because its servers let only those through who may manage the queue.
+    pub fn checks_job_owners(self) -> bool {
+        !self.is_before_0_4
+    }
 }

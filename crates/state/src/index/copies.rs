@@ -70,6 +70,12 @@ impl Index {
         Ok(())
     }
 
+    /// Whether a job is scheduled, and waits for others or for its turn.
+    pub(crate) fn is_waiting(&self, job: [u64; 2]) -> io::Result<bool> {
+        let Some(due) = self.due.get(job)? else { return Ok(false) };
+        Ok(matches!(self.timers.get(delay_key(job, *due))?.as_deref(), Some(Timer::Delay(it)) if it.is_waiting))
+    }
+
     /// Takes a copy that will return at another offset out of its expiry timer, so that retries do not grow the timer.
     pub(crate) fn cancel_expiry(&mut self, span: Span, slot: (LogId, u64)) -> io::Result<()> {
         let Some(deadline) = self.runs.get(span.run)?.expiry_of(span) else { return Ok(()) };

@@ -1,9 +1,10 @@
 //! The rows that describe delayed messages.
 
 use restante_proto::NamespaceId;
+use restante_proto::job::search::Attempt;
 use restante_proto::messaging::sharing::LastValue;
 use restante_proto::queue::History;
-use restante_proto::release::v0_3;
+use restante_proto::release::{v0_3, v0_4};
 use serde::{Deserialize, Serialize};
 
 use super::annotations::Labels;
@@ -19,9 +20,9 @@ pub(crate) struct Delayed {
     pub to: DelayedTo,
     pub span: Span,
     pub labels: Labels,
-    /// Set if an inbox's consumer has nacked the message.
+    /// Set if an inbox's consumer has nacked the message, or if it is a redriven job.
     pub history: Option<Box<History>>,
-    /// The account of its sender. `None` for a nacked message, which has already arrived once.
+    /// The account of its sender. `None` for a message with a history, which has already arrived once.
     pub owner: Option<Principal>,
     /// When it was due, if it is suspended. Its timer is at [`Deadline::NEVER`] while its sender lacks the permission.
     pub was_due: Option<Deadline>,
@@ -32,9 +33,12 @@ pub(crate) struct Delayed {
     /// The namespace under which its timer is listed too.
     #[serde(default, with = "v0_3")]
     pub listed_in: Option<NamespaceId>,
-    /// Whether it is a job that waits for others. Its timer is then the timeout for those that it expects.
+    /// Whether it is a job that waits for others, or for its turn. Its timer is then the timeout for those that it expects.
     #[serde(default, with = "v0_3")]
     pub is_waiting: bool,
+    /// Set if it is a redriven job, to its failed attempts.
+    #[serde(default, with = "v0_4")]
+    pub redriven: Option<Vec<Attempt>>,
 }
 
 /// The destination of a delayed message.

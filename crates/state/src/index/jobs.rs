@@ -1,5 +1,6 @@
 //! The tables about jobs that 0.2 does not have. They stay empty below its feature level.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use restante_proto::job::statistics::TaskStats;
@@ -10,10 +11,11 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::letters::{Head, ParkedLetter, WaitingLetter};
 use super::log::LogId;
 use super::records::Kind;
-use super::relations::{Dependent, DependsOn, JobKey, KeptResult, Mark, Node, UniqueJob};
+use super::relations::{Dependent, DependsOn, InLine, JobKey, KeptResult, Mark, Node, UniqueJob};
 use super::store::{SharedStore, inconsistent};
 use super::summaries::Summaries;
 use super::table::{Row, Summary, Table};
+use crate::entry::actor::Principal;
 
 /// Lists a dead letter that has a task. Its row key is the log of the dead-letter queue, its [`dead_letter_list`] and its offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +55,7 @@ macro_rules! rows {
 
 rows!(Node true, KeptResult false, DependsOn false, Dependent true, Mark true, UniqueJob false);
 rows!(DeadJob true, TaskStats true, HeldSlots false, SlotWaiter true, WaitingLetter false, Head false);
-rows!(ParkedLetter true);
+rows!(ParkedLetter true, InLine true);
 
 macro_rules! tables {
     ($($(#[$added:meta])? $table:ident: $type:ty,)*) => {
@@ -121,6 +123,8 @@ tables! {
     heads: Table<1, Head>,
     #[serde(default, with = "restante_proto::release::v0_4")]
     parked: Table<3, ParkedLetter>,
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    lines: Table<4, InLine>,
 }
 
 impl JobTables {
@@ -138,6 +142,34 @@ impl JobTables {
     pub fn first_dependent(&self, [log, id]: JobKey, from: u64) -> io::Result<Option<JobKey>> {
         let found = self.dependents.first([log, id, from], [log, id, u64::MAX])?;
         Ok(found.map(|([.., waiter], dependent)| [dependent.log.0, waiter]))
+    }
+
+    /// Whether `user` may read and cancel a job as its own, given who has sent it.
+    pub fn is_own(&self, job: JobKey, sender: Option<Principal>, user: Principal) -> io::Result<bool> {
+        Ok(sender == Some(user) || self.nodes.get(job)?.is_some_and(|node| node.requester == Some(user)))
+    }
+
+    /// Whether `waiter` is `job` or waits for it, however indirectly. `None` if that takes more than `limit` dependents to tell. Also
+    /// returns the number of dependents that it has read.
+    pub fn waits_for(&self, waiter: JobKey, job: JobKey, limit: usize) -> io::Result<(Option<bool>, u64)> {
+        let mut pending = vec![job];
+        let mut seen = BTreeSet::new();
+        let mut followed = 0;
+        while let Some(next) = pending.pop() {
+            if next == waiter {
+                return Ok((Some(true), followed));
+            }
+            let mut from = 0;
+            while let Some(dependent) = self.first_dependent(next, from)? {
+                from = dependent[1].saturating_add(1);
+                followed += 1;
+                if followed > limit as u64 {
+                    return Ok((None, followed));
+                }
+                pending.extend(seen.insert(dependent).then_some(dependent));
+            }
+        }
+        Ok((Some(false), followed))
     }
 
     pub fn held_slots(&self, log: LogId, group: u64) -> io::Result<u64> {

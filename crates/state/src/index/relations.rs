@@ -4,6 +4,7 @@ use bytes::Bytes;
 use restante_proto::job::JobState;
 use restante_proto::job::dependencies::{OnFailure, WaitProgress};
 use restante_proto::limits::RELATION_COST_BYTES;
+use restante_proto::release::v0_4;
 use restante_proto::{MessageId, Name, Stamp, Time};
 use serde::{Deserialize, Serialize};
 
@@ -26,9 +27,45 @@ pub(crate) struct Node {
     pub dependents: u64,
     /// The size of its [`KeptResult`].
     pub result_bytes: Option<u32>,
-    /// The key that it was sent with, until it ends.
+    /// The key that it was sent with, until it ends and cannot return under that key.
     pub unique: Option<u128>,
     pub waiter: Option<Waiter>,
+    /// Set if it must not overlap with the other jobs of its key.
+    #[serde(default, with = "v0_4")]
+    pub exclusion: Option<Exclusion>,
+    /// Whether it is debounced, and its sender may consume its queue. A worker enqueues for the application, and not for itself.
+    #[serde(default, with = "v0_4")]
+    pub is_from_worker: bool,
+    /// Whether it is debounced, and was sent to continue a job that has a node. It is not replaced, because that job's ack will name it.
+    #[serde(default, with = "v0_4")]
+    pub is_awaited: bool,
+    /// The number in the row key of its [`InLine`], while it has one.
+    #[serde(default, with = "v0_4")]
+    pub position: Option<u64>,
+    /// The job that its ack has named.
+    #[serde(default, with = "v0_4")]
+    pub continuation: Option<Continuation>,
+    /// A job whose [`Continuation`] it is.
+    #[serde(default, with = "v0_4")]
+    pub continues: Option<JobKey>,
+    /// The sender of the job that it helps to continue, who may read and cancel it too.
+    #[serde(default, with = "v0_4")]
+    pub requester: Option<Principal>,
+}
+
+/// Why the jobs of a unique key run one at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Exclusion {
+    UntilEnded,
+    Debounced,
+}
+
+/// The job with which an acked one has continued, and what was last passed on from it. The acked job is one of its [`Dependent`]s.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Continuation {
+    pub job: JobKey,
+    pub verdict: Verdict,
+    pub is_over: bool,
 }
 
 /// What a job with dependencies has.
@@ -39,12 +76,17 @@ pub(crate) struct Waiter {
     pub timeout_ms: u64,
     /// When it fails, unless another expected dependency arrives.
     pub timeout_at: Time,
-    /// The end of its own delay.
+    /// Its delivery instant. Below feature level 4, also the end of its delay.
     pub not_before: Option<Deadline>,
     /// Number of its first [`DependsOn`] rows that are removed.
     pub removed: u32,
-    /// The end of its TTL.
+    /// When it expires even if it still waits.
     pub expires_at: Option<Deadline>,
+    /// The delay and the TTL that start when it stops waiting, or 0.
+    #[serde(default, with = "v0_4")]
+    pub delay_ms: u64,
+    #[serde(default, with = "v0_4")]
+    pub ttl_ms: u64,
 }
 
 impl Waiter {
@@ -90,7 +132,7 @@ impl Node {
         match self.ended {
             None if self.waiting().is_some_and(is_held_up) => Verdict::Retryable,
             None => Verdict::Pending,
-            Some(JobState::Acked) => Verdict::Acked,
+            Some(JobState::Acked) => self.continuation.map_or(Verdict::Acked, |it| it.verdict),
             Some(_) if self.is_dead_letter && self.waiter.is_none_or(|it| it.phase != Phase::Failed) => {
                 Verdict::Retryable
             }
@@ -98,10 +140,27 @@ impl Node {
         }
     }
 
+    /// Whether it has ended, and so has its continuation. A dead letter has.
+    pub fn is_over(&self) -> bool {
+        self.ended.is_some() && self.continuation.is_none_or(|it| it.is_over)
+    }
+
+    /// Whether it keeps the other jobs of its key waiting. A debounced job does not wait for an operator to retry a part of its flow.
+    pub fn is_active(&self) -> bool {
+        let is_held_up = self.ended.is_some() && self.verdict() != Verdict::Pending;
+        !(self.is_over() || is_held_up && self.exclusion == Some(Exclusion::Debounced))
+    }
+
+    /// Whether `user` has sent it, or the job that it helps to continue.
+    pub fn belongs_to(&self, user: Principal) -> bool {
+        self.sender == Some(user) || self.requester == Some(user)
+    }
+
     /// What it counts against the storage limits with its dependencies, in bytes.
     pub fn counted_bytes(&self) -> u64 {
         let dependencies = self.waiter.map_or(0, |waiter| waiter.progress.sent.saturating_sub(waiter.removed));
-        RELATION_COST_BYTES * (1 + u64::from(dependencies)) + self.result_bytes.map_or(0, u64::from)
+        let rows = 1 + u64::from(dependencies) + u64::from(self.continuation.is_some());
+        RELATION_COST_BYTES * rows + self.result_bytes.map_or(0, u64::from)
     }
 }
 
@@ -113,7 +172,7 @@ pub(crate) struct KeptResult(pub Bytes);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DependsOn(pub JobKey);
 
-/// The reverse of a [`DependsOn`]. Its row key is the [`JobKey`] of the dependency and the id of the waiting job.
+/// The reverse of a [`DependsOn`] or of a [`Continuation`]. Its row key is the [`JobKey`] of the dependency and the id of the waiting job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Dependent {
     pub log: LogId,
@@ -130,10 +189,18 @@ pub(crate) struct Mark(pub u64);
 /// No job has this id.
 pub(crate) const DELETED_QUEUE: u64 = 0;
 
-/// The last job with a unique key, until it ends. Its row key is the log and the two halves of the key.
+/// The last job with a unique key, until it is over. A debounced one stays while it is a dead letter. Its row key is the log and the two halves of the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UniqueJob {
     pub id: MessageId,
     /// When the first of the jobs was sent that it has replaced, or else it itself.
     pub since: Time,
+}
+
+/// A job in the line of its unique key. Its row key is that of the [`UniqueJob`] and a number that counts such rows in the queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct InLine {
+    pub id: MessageId,
+    /// The job that may enter its queue once this row is the first: that job itself, or its redriven continuation.
+    pub admits: JobKey,
 }

@@ -204,6 +204,11 @@ impl Run {
         self.extra.as_ref().map_or(0, |extra| extra.priority)
     }
 
+    /// Returns the fields that most runs do not need, which are added if they are missing.
+    pub fn extra_mut(&mut self) -> &mut Extra {
+        Arc::make_mut(self.extra.get_or_insert_default())
+    }
+
     pub fn wants_receipt(&self) -> bool {
         self.extra.as_ref().is_some_and(|extra| extra.tracked.is_some())
     }

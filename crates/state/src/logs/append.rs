@@ -2,6 +2,8 @@
 
 use std::io;
 
+use restante_proto::job::search::Attempt;
+use restante_proto::queue::History;
 use restante_proto::routing::headers::Envelope;
 use restante_proto::{Id, Offset};
 
@@ -180,6 +182,28 @@ impl Logs<'_> {
             }
         }
         self.review_later(key);
+        Ok(())
+    }
+
+    /// Appends a dead-lettered or redriven message, with its failed attempts and whether it lacks its dependencies.
+    pub(super) fn append_moved(
+        &mut self,
+        to: u32,
+        arrival: Arrival<'_>,
+        history: History,
+        (failures, lacks_dependencies): (Vec<Attempt>, bool),
+    ) -> io::Result<()> {
+        self.count_received(to, 1);
+        let Offset(offset) = self.append(to, arrival)?;
+        let now = self.catalog.time;
+        self.change_annotation(to, offset, |moved| {
+            moved.moved_at = Some(now);
+            moved.failures = failures;
+            moved.lacks_dependencies = lacks_dependencies;
+        })?;
+        if history != History::default() {
+            self.change_errors(to, offset, |empty| *empty = history)?;
+        }
         Ok(())
     }
 }

@@ -17,15 +17,14 @@ use std::io;
 use std::ops::Bound;
 
 use restante_proto::limits::{FANOUT_MAX, POSTPONE_MS};
-use restante_proto::messaging::mqtt_topic::is_reserved;
 use restante_proto::messaging::sharing::Address;
 use restante_proto::queue::History;
 use restante_proto::request::operation::Outcome;
-use restante_proto::security::permission::{Action, Kind, Permission};
 use restante_proto::{ErrorCode, Id, NamespaceId, Offset, Sequence};
 
 use super::append::Arrival;
 use super::timers::DueTimers;
+use super::unique::Entry;
 use super::work::{Logs, log_or_zero};
 use crate::catalog::destination::{Role, counted_bytes};
 use crate::catalog::queuing::jobs::{FoundJob, Place};
@@ -38,59 +37,9 @@ use crate::index::delays::{Delayed, DelayedTo, scheduled_log};
 use crate::index::log::{CopyKind, Located, Span};
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
-use crate::index::timers::{Timer, TimerKey, TimerKind, delay_key};
+use crate::index::timers::{Timer, TimerKey, TimerKind};
 
 impl Logs<'_> {
-    /// Counts a delayed copy against its destination, or against its sender if it has no single destination.
-    pub(crate) fn reserve_for(&mut self, delayed: &Delayed) -> io::Result<()> {
-        if self.catalog.rules().ends_cancellation_with_sweep() && self.is_marked(delayed) {
-            // The sweep may have passed the copy's new deadline.
-            self.catalog.sweep_from(Deadline(0));
-        }
-        self.change_reservation(delayed, 1)
-    }
-
-    fn change_reservation(&mut self, delayed: &Delayed, by: i32) -> io::Result<()> {
-        let (DelayedTo::Log(log)
-        | DelayedTo::Subscribers { sender: log, .. }
-        | DelayedTo::LastValue { sender: log, .. }) = delayed.to;
-        let bytes = self.index.content_bytes(delayed.span)? as u32;
-        if let Some(owner) = delayed.owner {
-            let counted = delayed.to.namespace().map_or(0, |_| counted_bytes(1, bytes.into()));
-            let add = |sum: &mut u64, amount: u64| *sum = sum.saturating_add_signed(amount as i64 * i64::from(by));
-            let keeps_mark = self.catalog.rules().ends_cancellation_with_sweep();
-            self.catalog.update_account(owner, |record| {
-                add(&mut record.delayed.count, 1);
-                add(&mut record.delayed.bytes, counted);
-                add(&mut record.suspended, delayed.was_due.is_some().into());
-                if record.delayed.count == 0 && !keeps_mark {
-                    record.cancelled_below = Id(0);
-                }
-            });
-        }
-        let Some(key) = self.catalog.owner_of(log) else { return Ok(()) };
-        let destination = self.catalog.destination_mut(key);
-        if delayed.to.namespace().is_some() {
-            destination.scheduled = destination.scheduled.saturating_add_signed(by);
-            return Ok(());
-        }
-        if by > 0 {
-            destination.inbox.reserve(1, bytes)
-        } else {
-            destination.inbox.unreserve(1, bytes)
-        }
-        let details = destination.details_mut();
-        let id = delayed.span.first_message().0;
-        if let Some(queue) = &mut details.queue {
-            queue.add_job_ids(id..id + 1);
-            queue.jobs.waiting =
-                queue.jobs.waiting.saturating_add_signed(if delayed.is_waiting { by.into() } else { 0 });
-        }
-        let count = if delayed.history.is_some() { &mut details.retrying } else { &mut details.delayed };
-        *count = count.saturating_add_signed(by.into());
-        Ok(())
-    }
-
     /// Moves the delayed messages that are due into their destinations.
     pub(crate) fn deliver_due(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
         let mut due = DueTimers::new(TimerKind::Delay, Task::Deliver, Work::Delays);
@@ -115,7 +64,15 @@ impl Logs<'_> {
                 self.index.jobs.mark([schedule, message])?;
                 self.reschedule(Deadline::NEVER, delayed)?;
             } else if !is_permitted {
+                self.leave_line([schedule, message])?;
                 self.reschedule(Deadline::NEVER, Delayed { was_due: Some(was_due), ..delayed })?;
+            } else if let entry @ (Entry::AwaitsTurn | Entry::IsSuperseded) = self.enter([schedule, message])? {
+                match entry {
+                    Entry::AwaitsTurn => {
+                        self.reschedule(Deadline::NEVER, Delayed { is_waiting: true, was_due: None, ..delayed })?
+                    }
+                    _ => self.end_delayed(&delayed, ReleaseReason::Cancelled, emit)?,
+                }
             } else if let Some(route) = self.late_route(turn, &delayed, is_will)? {
                 // A nacked message is marked by its history.
                 let is_marked = !is_will && delayed.history.is_none() && self.was_due_at_restore(Id(message), was_due);
@@ -157,20 +114,6 @@ impl Logs<'_> {
         Ok(matches!(timer.as_deref(), Some(Timer::Cancel { from, to }) if (from..=to).contains(&&message)))
     }
 
-    pub(super) fn reschedule(&mut self, due: Deadline, delayed: Delayed) -> io::Result<()> {
-        self.reserve_for(&delayed)?;
-        self.index.insert_delayed(due, delayed)
-    }
-
-    /// Whether a delayed copy would be neither cancelled nor suspended if it were due now.
-    pub(crate) fn will_deliver(&self, row: [u64; 2]) -> io::Result<bool> {
-        let Some(due) = self.index.due.get(row)? else { return Ok(false) };
-        match self.index.timers.get(delay_key(row, *due))?.as_deref() {
-            Some(Timer::Delay(delayed)) => Ok(!self.is_cancelled(delayed) && self.is_permitted(delayed)?),
-            _ => Err(inconsistent("a scheduled message has no timer")),
-        }
-    }
-
     /// Removes a job of the queue at `key`, or its dead letter, unless that is leased. Returns whether it did.
     pub(crate) fn remove_job(
         &mut self,
@@ -187,50 +130,6 @@ impl Logs<'_> {
             Place::Scheduled(_) => self.cancel(log.0, (id, id), reason, &mut 1, emit).map(|_| true),
             Place::Ended(_) => Ok(false),
         }
-    }
-
-    /// Has the next entry deliver a delayed copy.
-    pub(crate) fn make_due(&mut self, row: [u64; 2]) -> io::Result<()> {
-        let Some(delayed) = self.unschedule(row)? else { return Ok(()) };
-        self.reschedule(Deadline::elapsed(self.catalog.time), Delayed { was_due: None, ..delayed })
-    }
-
-    /// Whether the message was deleted with the other objects of its account.
-    pub(super) fn is_cancelled(&self, delayed: &Delayed) -> bool {
-        let account = delayed.owner.and_then(|owner| self.catalog.accounts.get(owner));
-        self.is_marked(delayed) || account.is_some_and(|it| self.catalog.access.is_deleted(&it.record.actor))
-    }
-
-    fn is_marked(&self, delayed: &Delayed) -> bool {
-        let account = delayed.owner.and_then(|owner| self.catalog.accounts.get(owner));
-        account.is_some_and(|it| delayed.span.run < it.record.cancelled_below)
-    }
-
-    /// Whether the sender could send the message now. That its credential has expired does not count.
-    pub(super) fn is_permitted(&self, delayed: &Delayed) -> io::Result<bool> {
-        let Some(account) = delayed.owner.and_then(|owner| self.catalog.accounts.get(owner)) else { return Ok(true) };
-        let grants = self.catalog.access.grants_of_actor(&account.record.actor);
-        Ok(match delayed.to {
-            DelayedTo::Log(log) => {
-                self.catalog.owner_of(log).map(|key| self.catalog.destinations.get(key)).is_none_or(|to| {
-                    let kind = if to.role == Role::Queue { Kind::Queue } else { Kind::Client };
-                    to.is_reply_inbox() || grants.allows(Action::Send, kind, &to.name)
-                })
-            }
-            _ => {
-                let run = self.index.runs.get(delayed.span.run)?;
-                let is_will = run.sequence == Sequence(0);
-                // A will has the permissions of its session.
-                let grants = grants.in_session(is_will.then_some(run.from.as_str()));
-                match run.topic() {
-                    Some(topic) if is_will && is_reserved(topic) && self.catalog.rules().discards_reserved_wills() => {
-                        false
-                    }
-                    Some(topic) => grants.allows(Action::Publish, Kind::Topic, topic),
-                    None => grants.includes(&Permission::on_all(Action::Send, Kind::Client)),
-                }
-            }
-        })
     }
 
     /// Whether wills, which are accepted beyond the storage limits, have used up their reserve.
@@ -349,6 +248,9 @@ impl Logs<'_> {
             (Some(key), None) => {
                 self.distribute(arrival, &Route { recipients: vec![key], ..Route::default() }, expires_at, emit)?;
             }
+            (Some(key), Some(history)) if let Some(failures) = delayed.redriven => {
+                self.append_moved(key, arrival, History::clone(history), (failures, false))?;
+            }
             (Some(key), Some(history)) => {
                 let Offset(offset) = self.append(key, arrival)?;
                 *self.history_mut(key, offset)? = History::clone(history);
@@ -417,7 +319,8 @@ impl Logs<'_> {
             self.catalog.update_account(owner, |record| record.cancelled_below = Id(0));
         }
         self.catalog.forget_will(delayed.span.run);
-        let received = u64::from(delayed.history.is_none());
+        // A nacked message was counted when it first arrived.
+        let received = u64::from(delayed.history.is_none() || delayed.redriven.is_some());
         match Some(delayed.to)
             .and_then(|to| if let DelayedTo::Log(log) = to { self.catalog.owner_of(log) } else { None })
         {
@@ -502,15 +405,5 @@ impl Logs<'_> {
             *work_left -= 1;
         }
         Ok(None)
-    }
-
-    /// Takes a delayed copy out of the schedule, if it is there. The caller must release it or schedule it again.
-    pub(crate) fn unschedule(&mut self, row: [u64; 2]) -> io::Result<Option<Delayed>> {
-        let Some(due) = self.index.due.remove(row)? else { return Ok(None) };
-        let Some(Timer::Delay(delayed)) = self.index.timers.remove(delay_key(row, due))? else {
-            return Err(inconsistent("a scheduled message has no timer"));
-        };
-        self.change_reservation(&delayed, -1)?;
-        Ok(Some(delayed))
     }
 }

@@ -98,6 +98,7 @@ impl Logs<'_> {
             return self.end_node(next, JobState::Forgotten);
         }
         self.check_timeout(job, emit)?;
+        self.update_key(job)?;
         if let Some(waiter) = self.index.jobs.first_dependent(job, from)? {
             self.count_dependency(waiter, job, emit)?;
             if self.index.jobs.node(job)?.dependents > 1
@@ -106,10 +107,11 @@ impl Logs<'_> {
                 return self.continue_later(job, next);
             }
         }
-        let node = self.index.jobs.node(job)?;
+        self.trim_continuation(job)?;
+        let Some(node) = self.index.jobs.nodes.get(job)?.map(|node| node.into_owned()) else { return Ok(()) };
         match node.waiter {
             Some(waiter) if !self.needs_dependencies(job, &node, waiter)? => self.remove_dependency(job, waiter),
-            _ => Ok(()),
+            _ => self.remove_unused_node(job),
         }
     }
 
@@ -137,16 +139,7 @@ impl Logs<'_> {
             return self.remove_unused_node(job);
         };
         self.change_waiter(job, |it| it.removed = it.removed.saturating_add(1))?;
-        self.index.jobs.dependents.remove([other[0], other[1], id])?;
-        let was_last = self.change_node(other, |node| {
-            node.dependents = node.dependents.saturating_sub(1);
-            node.dependents == 0
-        })?;
-        if was_last {
-            self.keep_result(other, None)?;
-            self.index.jobs.mark(other)?;
-            self.remove_unused_node(other)?;
-        }
+        self.remove_dependent(job, other)?;
         self.continue_later(job, u64::MAX)
     }
 
@@ -154,6 +147,9 @@ impl Logs<'_> {
     pub(crate) fn count_dependency(&mut self, job: JobKey, dependency: JobKey, emit: EffectSink<'_>) -> io::Result<()> {
         let verdict = self.index.jobs.node(dependency)?.verdict();
         let before = self.index.jobs.node(job)?;
+        if before.continuation.is_some_and(|it| it.job == dependency) {
+            return self.follow_continuation(job, dependency);
+        }
         let row = self.index.jobs.dependents.get_mut([dependency[0], dependency[1], job[1]])?;
         let counted =
             std::mem::replace(&mut row.ok_or_else(|| inconsistent("a dependent is missing"))?.counted, verdict);
@@ -181,17 +177,31 @@ impl Logs<'_> {
 
     /// Lets a waiting job enter its queue, if its dependencies allow that.
     pub(crate) fn release_if_complete(&mut self, job: JobKey, emit: EffectSink<'_>) -> io::Result<()> {
-        let Some(Waiter { progress, not_before, .. }) = self.index.jobs.node(job)?.waiting() else { return Ok(()) };
+        let Some(waiter @ Waiter { progress, .. }) = self.index.jobs.node(job)?.waiting() else { return Ok(()) };
         let failed = if progress.on_failure == OnFailure::Run { progress.failed } else { 0 };
         if progress.acked.saturating_add(failed) < progress.total {
             return Ok(());
         }
         let Some((_, delayed)) = self.end_wait(job, Phase::Released, emit)? else { return Ok(()) };
-        match not_before.filter(|due| due.remaining_ms(self.catalog.stamp()) > 0) {
+        match self.start_clocks(&delayed, waiter)?.filter(|due| due.remaining_ms(self.catalog.stamp()) > 0) {
             _ if progress.is_barrier => self.end_delayed(&delayed, ReleaseReason::Acked, emit),
             None if self.is_permitted(&delayed)? => self.deliver_along(delayed, &Route::default(), emit),
             due => self.reschedule(due.unwrap_or(Deadline::elapsed(self.catalog.time)), delayed),
         }
+    }
+
+    /// Starts the delay and the TTL of a job that has stopped waiting. Returns when it is due, unless that is now.
+    fn start_clocks(&mut self, job: &Delayed, waiter: Waiter) -> io::Result<Option<Deadline>> {
+        if (waiter.delay_ms, waiter.ttl_ms) == (0, 0) {
+            return Ok(waiter.not_before);
+        }
+        let now = self.catalog.stamp();
+        let due = Deadline::elapsed(now.elapsed).plus_ms(waiter.delay_ms);
+        let end_of_ttl = (waiter.ttl_ms > 0).then(|| due.plus_ms(waiter.ttl_ms));
+        let extra = self.index.runs.get_mut(job.span.run)?.extra_mut();
+        extra.due = Some(due.to_utc(now));
+        extra.expires_at = extra.expires_at.into_iter().chain(end_of_ttl).min_by_key(|it| it.remaining_ms(now));
+        Ok(Some(due))
     }
 
     /// Takes a job out of the schedule, and returns it with the key of its queue, unless it does not wait or that was deleted.

@@ -5,12 +5,12 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
-use restante_proto::job::JobState;
+use restante_proto::MessageId;
 
 use super::work::Logs;
+use crate::catalog::queuing::jobs::{FoundJob, Place};
 use crate::entry::budget::Task;
 use crate::entry::work::RESULT_BYTES_PER_ROW;
-use crate::index::annotations::chain_key;
 use crate::index::log::LogId;
 use crate::index::relations::{JobKey, KeptResult, Node};
 use crate::index::store::inconsistent;
@@ -30,6 +30,44 @@ impl Logs<'_> {
         self.charge_node(job, before, after).map(|()| changed)
     }
 
+    /// The node that the job `id` of the queue at `key` needs as a dependency, and the result that must be copied from its record.
+    pub(crate) fn dependency_node(&mut self, key: u32, id: MessageId) -> io::Result<Option<(Node, Option<Bytes>)>> {
+        let job = [self.catalog.destinations.get(key).log_id().0, id.0];
+        let stored = self.index.jobs.nodes.get(job)?.map(|node| node.into_owned());
+        if stored.as_ref().is_some_and(|it| it.dependents > 0 || it.ended.is_none() || it.continuation.is_some()) {
+            return Ok(stored.map(|node| (node, None)));
+        }
+        let Some(found) = self.catalog.find_job(self.index, key, id)? else { return Ok(None) };
+        let (node, result) = self.node_for(found)?;
+        Ok(Some((stored.unwrap_or(node), result)))
+    }
+
+    fn node_for(&mut self, found: FoundJob) -> io::Result<(Node, Option<Bytes>)> {
+        let (ended, task) = match &found.place {
+            Place::Ended(job) => (true, job.details.as_ref().and_then(|details| details.summary.task.clone())),
+            Place::DeadLetter(_, message) => (true, self.index.task_of(message)?),
+            Place::Queued(message) | Place::Scheduled(message) => (false, self.index.task_of(message)?),
+        };
+        let mut is_dead_letter = false;
+        // Deleting a dead letter that 0.2 has stored notifies no dependent job, so treat that dependency as permanently failed.
+        if let Place::DeadLetter(key, message) = &found.place {
+            let annotation = self.catalog.destinations.get(*key).annotation(self.index, message.first)?;
+            is_dead_letter = annotation
+                .is_some_and(|it| it.dead_job.is_some_and(|dead| self.catalog.owner_of(dead.origin).is_some()));
+        }
+        let sender = found.sender(self.index)?;
+        let ended = ended.then_some(found.info.state);
+        Ok((Node { sender, task, ended, is_dead_letter, ..Node::default() }, found.info.result))
+    }
+
+    /// Stores what [`Self::dependency_node`] has returned.
+    pub(crate) fn keep_dependency(&mut self, job: JobKey, node: Node, result: Option<Bytes>) -> io::Result<()> {
+        if self.index.jobs.nodes.get(job)?.is_none() {
+            self.insert_node(job, node)?;
+        }
+        if result.is_some() { self.keep_result(job, result) } else { Ok(()) }
+    }
+
     /// Replaces or removes the result that a node keeps for its dependents.
     pub(crate) fn keep_result(&mut self, job: JobKey, result: Option<Bytes>) -> io::Result<()> {
         let bytes = result.as_ref().map(|result| result.len() as u32);
@@ -41,9 +79,26 @@ impl Logs<'_> {
         Ok(())
     }
 
+    /// Takes `job` from the dependents of `other`.
+    pub(super) fn remove_dependent(&mut self, [_, id]: JobKey, other: JobKey) -> io::Result<()> {
+        self.index.jobs.dependents.remove([other[0], other[1], id])?;
+        let was_last = self.change_node(other, |node| {
+            node.dependents = node.dependents.saturating_sub(1);
+            node.dependents == 0
+        })?;
+        if was_last {
+            self.keep_result(other, None)?;
+            self.index.jobs.mark(other)?;
+            self.remove_unused_node(other)?;
+        }
+        Ok(())
+    }
+
     /// Removes a node, unless something needs it.
     pub(super) fn remove_unused_node(&mut self, job: JobKey) -> io::Result<()> {
-        if let node @ Node { dependents: 0, unique: None, waiter: None, .. } = self.index.jobs.node(job)? {
+        if let node @ Node { dependents: 0, unique: None, waiter: None, continuation: None, .. } =
+            self.index.jobs.node(job)?
+        {
             self.index.jobs.nodes.remove(job)?;
             self.index.jobs.marks.remove(job)?;
             self.charge_node(job, node.counted_bytes(), 0)?;
@@ -73,43 +128,5 @@ impl Logs<'_> {
             ids.start = job[1] + 1;
         }
         Ok(nodes)
-    }
-
-    /// Notes the end of jobs of the queue at `key`.
-    pub(super) fn end_nodes(&mut self, key: u32, ids: Range<u64>, state: JobState) -> io::Result<()> {
-        let mut pending = self.nodes_among(key, ids)?.into_iter().filter(|(_, node)| node.ended.is_none());
-        pending.try_for_each(|(job, _)| self.end_node(job, state))
-    }
-
-    /// Ends a job's node, and frees its unique key.
-    pub(super) fn end_node(&mut self, job @ [log, id]: JobKey, state: JobState) -> io::Result<()> {
-        self.keep_result(job, None)?;
-        let unique = self.change_node(job, |node| {
-            node.ended = Some(state);
-            node.is_dead_letter = state == JobState::DeadLettered;
-            node.unique.take()
-        })?;
-        if let Some(row) = unique.map(|key| chain_key(LogId(log), key))
-            && self.index.jobs.unique.get(row)?.is_some_and(|last| last.id.0 == id)
-        {
-            self.index.jobs.unique.remove(row)?;
-        }
-        self.acked_nodes.extend((state == JobState::Acked).then_some(job));
-        self.index.jobs.mark(job)?;
-        self.remove_unused_node(job)
-    }
-
-    /// Notes that a dead letter is back in the queue at `key`.
-    pub(super) fn revive_node(&mut self, key: u32, id: u64) -> io::Result<()> {
-        if let Some((job, Node { ended: Some(JobState::DeadLettered), .. })) = self.nodes_among(key, id..id + 1)?.pop()
-            && !self.catalog.destinations.get(key).routes_dead_letters()
-        {
-            self.change_node(job, |node| {
-                node.ended = None;
-                node.is_dead_letter = false;
-            })?;
-            self.index.jobs.mark(job)?;
-        }
-        Ok(())
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 use bytes::Bytes;
 use restante_proto::job::JobState;
 use restante_proto::job::search::Attempt;
-use restante_proto::limits::SHORT_ERROR_BYTES;
+use restante_proto::limits::{RESULT_KEPT_MS_MIN, SHORT_ERROR_BYTES};
 use restante_proto::{Id, MessageId, Time, Timestamp};
 
 use super::work::{Logs, OpenRow};
@@ -53,7 +53,7 @@ impl Logs<'_> {
         let mut summaries = summaries.into_iter();
         for (offset, id) in removed.offsets().zip(first.0..) {
             // Jobs expire while the queue is stopped at its limit. Their records would exceed it and keep the queue stopped.
-            if state == JobState::Expired && self.catalog.has_full_results(self.catalog.queue(key)?) {
+            if state == JobState::Expired && self.catalog.is_stopped_by_results(self.catalog.queue(key)?) {
                 break;
             }
             let annotation = self.catalog.destinations.get(key).annotation(self.index, offset)?;
@@ -82,7 +82,7 @@ impl Logs<'_> {
         self.end_nodes(key, id.0..id.0 + 1, reason.job_state())?;
         let Some(state) = self.recorded_state(key, reason) else { return Ok(()) };
         // Barriers and waiting jobs end without a lease, so stopping the queue does not bound their records.
-        if state != JobState::Cancelled && self.catalog.has_full_results(self.catalog.queue(key)?) {
+        if state != JobState::Cancelled && self.catalog.is_stopped_by_results(self.catalog.queue(key)?) {
             return Ok(());
         }
         let sent = self.index.run_of(&job).map(|run| (run.origin, run.timestamp))?;
@@ -204,16 +204,24 @@ impl Logs<'_> {
     /// When the oldest record of the queue at `key` expires.
     pub(super) fn results_expiry(&self, key: u32) -> io::Result<Option<Time>> {
         let queue = self.catalog.queue(key)?;
-        Ok(queue.results.oldest.map(|at| Time(at.0.saturating_add(queue.settings.result_ttl_ms.unwrap_or(0)))))
+        let mut kept_ms = queue.settings.result_ttl_ms.unwrap_or(0);
+        if queue.settings.drop_oldest_results && self.catalog.has_full_results(queue) {
+            kept_ms = kept_ms.min(RESULT_KEPT_MS_MIN);
+        }
+        Ok(queue.results.oldest.map(|at| Time(at.0.saturating_add(kept_ms))))
     }
 
     /// Removes the records of ended jobs that the queue at `key` no longer keeps. Its timer continues with the rest.
     pub(super) fn expire_results(&mut self, key: u32) -> io::Result<()> {
-        while self.results_expiry(key)?.is_some_and(|at| self.catalog.has_expired(at)) {
+        // The records of one millisecond are removed together, so that what is kept does not depend on how they are grouped in rows.
+        let mut removed = None;
+        while let Some(oldest) = self.catalog.queue(key)?.results.oldest
+            && (removed.replace(oldest) == Some(oldest)
+                || self.results_expiry(key)?.is_some_and(|at| self.catalog.has_expired(at)))
+        {
             if !self.may_remove(self.turn(Task::Remove, key)) {
                 let log = self.catalog.destinations.get(key).log_id();
-                let results = &self.catalog.queue(key)?.results;
-                let position = (results.oldest.unwrap_or_default().0.into(), u64::MAX - results.jobs, 0);
+                let position = (oldest.0.into(), u64::MAX - self.catalog.queue(key)?.results.jobs, 0);
                 self.report_stop(Work::Results, log.0, position);
                 break;
             }
@@ -229,11 +237,11 @@ impl Logs<'_> {
         let order = self.catalog.queue(key)?.results.rows.start;
         if let Some((Id(first), row)) = self.remove_results(log, order)? {
             self.uncount_results(key, &row)?;
-            // These jobs may no longer need their dependencies.
+            // These jobs may no longer need their dependencies or their continuations.
             let nodes = self.nodes_among(key, first..first.saturating_add(row.jobs.len() as u64))?;
             nodes
                 .iter()
-                .filter(|(_, node)| node.waiter.is_some())
+                .filter(|(_, node)| node.waiter.is_some() || node.continuation.is_some())
                 .try_for_each(|(job, _)| self.index.jobs.mark(*job))?;
         }
         let results = &mut self.catalog.queue_mut(key)?.results;

@@ -6,12 +6,12 @@
 use std::io;
 use std::ops::Range;
 
+use restante_proto::Time;
 use restante_proto::limits::{
     DECLINE_POSTPONE_MS, DECLINING_BUILDS_MAX, ERROR_BYTES_MAX, POSTPONE_MS, SHORT_ERROR_BYTES,
 };
 use restante_proto::queue::{DeadLetter, History, LeaseStatus, Nack, QueueSettings, RetryPolicy};
 use restante_proto::routing::DeathReason;
-use restante_proto::{Offset, Time};
 
 use super::append::Arrival;
 use super::timers::DueTimers;
@@ -274,6 +274,7 @@ impl Logs<'_> {
             backoff_from,
             is_at_most_once: false,
             is_waiting: false,
+            redriven: None,
             listed_in: self.timer_list(self.catalog.destinations.get(key).namespace),
         };
         self.reserve_for(&delayed)?;
@@ -366,10 +367,58 @@ impl Logs<'_> {
         let Some(target) = target.filter(|to| self.catalog.admits_move(key, *to, counted_bytes(1, bytes))) else {
             return Ok(false);
         };
-        let id = self.unready(key, found.clone())?.span.first_message();
+        let job = [self.catalog.destinations.get(target).log_id().0, found.span.first_message().0];
+        let owner = self.key_owner(job)?.filter(|_| !self.catalog.destinations.get(target).routes_dead_letters());
+        if owner == Some(job) && self.is_superseded(job)? {
+            return Ok(false);
+        }
+        self.unready(key, found.clone())?;
         let history = History { deliveries: history.deliveries, ..History::default() };
-        self.move_message(key, found, target, ReleaseReason::Redriven, history, emit)?;
-        self.revive_node(target, id.0).map(|()| true)
+        if owner.map_or(Ok(true), |owner| self.join_line(owner, job))? {
+            self.move_message(key, found, target, ReleaseReason::Redriven, history, emit)?;
+        } else {
+            self.schedule_redriven(key, found, target, history, emit)?;
+        }
+        self.revive_node(target, job[1])?;
+        if let Some(owner) = owner
+            && let Some(unique) = self.index.jobs.node(owner)?.unique
+        {
+            if owner != job {
+                self.follow_continuation(owner, job)?;
+            }
+            // Making room for the job may have dropped the one before it.
+            self.pass_turn(owner[0], unique)?;
+        }
+        Ok(true)
+    }
+
+    /// Like [`Self::move_message`], for a redriven job that must wait for its turn.
+    fn schedule_redriven(
+        &mut self,
+        from: u32,
+        found: Located,
+        to: u32,
+        history: History,
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
+        let (annotation, span) = self.take_to_move(from, &found, to, ReleaseReason::Redriven, emit)?;
+        let queue = self.catalog.destinations.get(to);
+        let delayed = Delayed {
+            to: DelayedTo::Log(queue.log_id()),
+            span,
+            labels: annotation.labels(),
+            history: Some(Box::new(history)),
+            owner: None,
+            was_due: None,
+            backoff_from: None,
+            is_at_most_once: false,
+            listed_in: self.timer_list(queue.namespace),
+            is_waiting: true,
+            redriven: Some(annotation.failures),
+        };
+        self.reschedule(Deadline::NEVER, delayed)?;
+        self.issue_due_receipts(emit);
+        Ok(())
     }
 
     /// Counts the last message of the queue at `target` as a dead letter of the destination at `key`, if that is a queue.
@@ -400,29 +449,32 @@ impl Logs<'_> {
         history: History,
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
-        let annotation = self.catalog.destinations.get(from).annotation(self.index, found.first)?;
-        let annotation = annotation.unwrap_or_default().into_owned();
-        let labels = [annotation.labels()];
-        let Annotation { failures, lacks_dependencies, .. } = annotation;
-        let span = Span { copy: CopyKind::Moved, ..found.span };
         let bytes = self.index.bytes_of(&found)?;
         let priority = self.index.run_of(&found)?.priority();
-        self.index.add_copy(&found, span.copy)?;
-        self.remove_first(from, found.first, found.first, Some(reason))?;
-        self.free_capacity(to, bytes, 0, emit)?;
-        self.count_received(to, 1);
-        let Offset(offset) = self.append(to, Arrival { span, bytes, priority, labels: &labels })?;
-        let now = self.catalog.time;
-        self.change_annotation(to, offset, |moved| {
-            moved.moved_at = Some(now);
-            moved.failures = failures;
-            moved.lacks_dependencies = lacks_dependencies;
-        })?;
-        if history != History::default() {
-            self.change_errors(to, offset, |empty| *empty = history)?;
-        }
+        let (annotation, span) = self.take_to_move(from, &found, to, reason, emit)?;
+        let arrival = Arrival { span, bytes, priority, labels: &[annotation.labels()] };
+        self.append_moved(to, arrival, history, (annotation.failures, annotation.lacks_dependencies))?;
         self.issue_due_receipts(emit);
         Ok(())
+    }
+
+    /// Removes a message that moves to the log at `to`, and makes room for it there. Returns its annotation and its new copy.
+    fn take_to_move(
+        &mut self,
+        from: u32,
+        found: &Located,
+        to: u32,
+        reason: ReleaseReason,
+        emit: EffectSink<'_>,
+    ) -> io::Result<(Annotation, Span)> {
+        let annotation = self.catalog.destinations.get(from).annotation(self.index, found.first)?;
+        let annotation = annotation.unwrap_or_default().into_owned();
+        let span = Span { copy: CopyKind::Moved, ..found.span };
+        let bytes = self.index.bytes_of(found)?;
+        self.index.add_copy(found, span.copy)?;
+        self.remove_first(from, found.first, found.first, Some(reason))?;
+        self.free_capacity(to, bytes, 0, emit)?;
+        Ok((annotation, span))
     }
 
     /// Counts an attempt for an inbox's first message, if a consumer that has ended may have received the offsets up to

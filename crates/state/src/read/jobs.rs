@@ -7,7 +7,9 @@ use restante_proto::job::dependencies::{Dependency, JobRef};
 use restante_proto::job::search::{Attempt, JobDetails, start_of};
 use restante_proto::job::statistics::TaskStats;
 use restante_proto::job::{JobInfo, JobState};
-use restante_proto::limits::{DEPENDENTS_SHOWN_MAX, SHORT_ERROR_BYTES, SHOWN_PAYLOAD_BYTES_MAX};
+use restante_proto::limits::{
+    CONTINUATIONS_FOLLOWED_MAX, DEPENDENTS_SHOWN_MAX, SHORT_ERROR_BYTES, SHOWN_PAYLOAD_BYTES_MAX,
+};
 use restante_proto::request::query::Page;
 use restante_proto::security::permission::{Action, Grants, Kind};
 use restante_proto::{ErrorCode, Id, MessageId, Name, Time};
@@ -22,7 +24,8 @@ use crate::entry::context::RequestError;
 use crate::entry::work::WorkBudget;
 use crate::index::deadline::Deadline;
 use crate::index::log::LogId;
-use crate::index::relations::DependsOn;
+use crate::index::relations::{Continuation, DependsOn, JobKey, Node};
+use crate::index::results::EndedJob;
 
 /// The units that it takes to find a job by its id.
 const LOOKUP_UNITS: u64 = 8 * WorkBudget::ROW;
@@ -31,13 +34,14 @@ fn may_use(grants: &Grants, queue: &Destination) -> bool {
     [Action::Consume, Action::Send].into_iter().any(|action| grants.allows(action, Kind::Queue, &queue.name))
 }
 
-fn is_sender(grants: &Grants, sender: Option<Principal>) -> bool {
-    sender == Some(Principal::of(grants.actor()))
-}
-
 impl Reader<'_> {
+    fn is_own(&self, grants: &Grants, key: u32, job: &FoundJob) -> io::Result<bool> {
+        let row = [self.catalog.destinations.get(key).log_id().0, job.info.id.0];
+        self.index.jobs.is_own(row, job.sender(self.index)?, Principal::of(grants.actor()))
+    }
+
     fn shows_job(&self, grants: &Grants, key: u32, job: &FoundJob) -> io::Result<bool> {
-        Ok(self.catalog.destinations.get(key).shows_all_jobs(grants) || is_sender(grants, job.sender(self.index)?))
+        Ok(self.catalog.destinations.get(key).shows_all_jobs(grants) || self.is_own(grants, key, job)?)
     }
 
     /// Like `Catalog::job`, for the holder of `grants`.
@@ -47,10 +51,52 @@ impl Reader<'_> {
         key: u32,
         id: MessageId,
     ) -> Result<Option<FoundJob>, RequestError> {
-        match self.catalog.job(self.index, key, id)? {
+        let job = match self.catalog.job(self.index, key, id)? {
+            None => self.linked_job([self.catalog.destinations.get(key).log_id().0, id.0])?,
+            job => job,
+        };
+        match job {
             Some(job) if !self.shows_job(grants, key, &job)? => Err(ErrorCode::NoSuchJob { id }.into()),
             job => Ok(job),
         }
+    }
+
+    /// A job without a record that has continued, or is a continuation. Those who wait for the first job must be able to follow it.
+    fn linked_job(&self, job: JobKey) -> io::Result<Option<FoundJob>> {
+        let node = self.index.jobs.nodes.get(job)?.filter(|it| it.continuation.is_some() || it.continues.is_some());
+        let Some((node, state)) = node.and_then(|node| node.ended.map(|state| (node, state))) else { return Ok(None) };
+        let info = JobInfo { result: self.kept_result(job, &node)?, ..JobInfo::new(Id(job[1]), state) };
+        Ok(Some(FoundJob { info, place: Place::Ended(EndedJob { sender: node.sender, ..EndedJob::default() }) }))
+    }
+
+    /// The result that a node keeps, or the one that names its continuation.
+    fn kept_result(&self, job: JobKey, node: &Node) -> io::Result<Option<Bytes>> {
+        if let Some([log, id]) = node.continuation.map(|it| it.job)
+            && let Some(key) = self.catalog.owner_of(LogId(log))
+        {
+            let queue = self.catalog.destinations.get(key).name.clone();
+            return Ok(Some(JobRef { queue, id: Id(id) }.to_continuation()));
+        }
+        Ok(node
+            .result_bytes
+            .map(|_| self.index.jobs.results.get(job))
+            .transpose()?
+            .flatten()
+            .map(|kept| kept.0.clone()))
+    }
+
+    /// The result of the last acked job among `job` and its continuations. That of a barrier is its members, so it is only named.
+    fn final_result(&self, mut job: JobKey, mut node: Node) -> io::Result<Option<Bytes>> {
+        for _ in 0..CONTINUATIONS_FOLLOWED_MAX {
+            let Some(Continuation { job: next, .. }) = node.continuation else { break };
+            let next_node = self.index.jobs.node(next)?;
+            if next_node.ended != Some(JobState::Acked) || next_node.waiter.is_some_and(|it| it.progress.is_barrier) {
+                break;
+            }
+            job = next;
+            node = next_node;
+        }
+        self.kept_result(job, &node)
     }
 
     fn job_details(&self, grants: &Grants, job: &JobRef, cache: &mut ContentCache) -> Result<JobDetails, ScanStop> {
@@ -58,8 +104,7 @@ impl Reader<'_> {
         let Some(found) = self.visible_job(grants, key, job.id).map_err(ScanStop::Failed)? else {
             return Ok(JobDetails::new(JobInfo::new(job.id, JobState::Forgotten)));
         };
-        let may_read =
-            grants.allows(Action::Consume, Kind::Queue, &job.queue) || is_sender(grants, found.sender(self.index)?);
+        let may_read = grants.allows(Action::Consume, Kind::Queue, &job.queue) || self.is_own(grants, key, &found)?;
         let (mut details, _) = self.describe_job(key, found, cache)?;
         details.arguments =
             Bytes::copy_from_slice(start_of(&details.arguments, if may_read { SHOWN_PAYLOAD_BYTES_MAX } else { 0 }));
@@ -150,10 +195,10 @@ impl Reader<'_> {
             .map(|key| self.catalog.find_job(self.index, key, Id(id)));
         let ended = JobInfo::new(Id(id), key.and(node.ended).unwrap_or(JobState::Forgotten));
         let JobInfo { id, state, error, .. } = found.transpose()?.flatten().map_or(ended, |found| found.info);
-        let result = if with_result && key.is_some() && node.result_bytes.is_some() {
-            self.index.jobs.results.get(job)?
-        } else {
-            None
+        let result = match key {
+            Some(_) if with_result => self.final_result(job, node.clone())?,
+            Some(_) if node.continuation.is_some() => self.kept_result(job, &node)?,
+            _ => None,
         };
         Ok(Dependency {
             position,
@@ -162,7 +207,7 @@ impl Reader<'_> {
             task: node.task,
             state,
             error: error.map(|error| error[..error.floor_char_boundary(SHORT_ERROR_BYTES)].to_owned()),
-            result: result.map(|kept| kept.0.clone()),
+            result,
             wait: node.waiter.map(|waiter| waiter.progress),
         })
     }
@@ -197,11 +242,11 @@ pub(super) fn dependencies<'a>(
             step.begin_item()?;
             // An empty page must not pass for the dependencies that the job once had.
             return match reader.visible_job(grants, key, id).map_err(ScanStop::Failed)? {
-                Some(_) => Ok(Page { items: Vec::new(), more: false }),
-                None => Err(ErrorCode::WrongJobState { id, state: JobState::Forgotten }.into()),
+                Some(job) if job.info.state != JobState::Forgotten => Ok(Page { items: Vec::new(), more: false }),
+                _ => Err(ErrorCode::WrongJobState { id, state: JobState::Forgotten }.into()),
             };
         };
-        if !is_sender(grants, node.sender) && !grants.allows(Action::Consume, Kind::Queue, &job.queue) {
+        if !node.belongs_to(Principal::of(grants.actor())) && !grants.allows(Action::Consume, Kind::Queue, &job.queue) {
             return Err(ErrorCode::NoSuchJob { id }.into());
         }
         let more = loop {

@@ -86,6 +86,7 @@ fn add_records(schema: &mut Schema, release: Release) {
             Kind::SlotWaiter => schema.root::<jobs::SlotWaiter>(name),
             Kind::WaitingLetter => schema.root::<letters::WaitingLetter>(name),
             Kind::ParkedLetter => schema.root::<letters::ParkedLetter>(name),
+            Kind::InLine => schema.root::<relations::InLine>(name),
             Kind::Head => schema.root::<letters::Head>(name),
             Kind::Tiered => schema.root::<tiered::TieredRow>(name),
             Kind::Connection => schema.root::<crate::catalog::amqp::connections::Connection>(name),

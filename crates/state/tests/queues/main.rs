@@ -1,6 +1,7 @@
 //! Checks queues, retained topics and the limits of work by example. `crates/model` has the generated histories.
 
 mod cluster;
+mod continuations;
 mod dispatch;
 mod fixture;
 mod jobs;

@@ -28,7 +28,7 @@ fn awaited_by(join: &JobRef) -> JobTarget {
     JobTarget { awaited_by: Some(join.clone()), ..JobTarget::new(name("jobs")) }
 }
 
-fn after(job: &JobRef) -> Wait {
+pub fn after(job: &JobRef) -> Wait {
     Wait { depends_on: vec![job.clone()], ..Wait::default() }
 }
 
@@ -38,23 +38,23 @@ fn expecting(expects: u32) -> Wait {
 
 impl Fixture {
     /// With `jobs`, which keeps no results, and `joins`, which does and has no consumer.
-    fn with_joins() -> Self {
+    pub fn with_joins() -> Self {
         let mut fixture = Self::with_queue(&[]).upgraded();
         fixture.create("joins", &[KEEP_RESULTS]);
         fixture
     }
 
-    fn send_related(&mut self, target: JobTarget, delay_ms: u64) -> SendAck {
+    pub fn send_related(&mut self, target: JobTarget, delay_ms: u64) -> SendAck {
         self.send_content(Target::Job(Arc::new(target)), SendOptions { delay_ms, ..SendOptions::default() }, keyed(""))
     }
 
-    fn join(&mut self, wait: Wait) -> JobRef {
+    pub fn join(&mut self, wait: Wait) -> JobRef {
         let ack = self.send_related(JobTarget { wait: Some(wait), ..JobTarget::new(name("joins")) }, 0);
         assert_eq!(ack.outcome, SendOutcome::Waiting);
         JobRef { queue: name("joins"), id: ack.message }
     }
 
-    fn send_unique(&mut self, mode: UniqueMode, delay_ms: u64) -> SendAck {
+    pub fn send_unique(&mut self, mode: UniqueMode, delay_ms: u64) -> SendAck {
         self.send_related(JobTarget { unique: Some(Unique { key: 7, mode }), ..JobTarget::new(name("jobs")) }, delay_ms)
     }
 
@@ -65,7 +65,7 @@ impl Fixture {
         *details
     }
 
-    fn job_state(&self, job: &JobRef) -> JobState {
+    pub fn job_state(&self, job: &JobRef) -> JobState {
         self.details(job).info.state
     }
 

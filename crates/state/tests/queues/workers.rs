@@ -28,7 +28,7 @@ impl Fixture {
     }
 
     /// Adds a consumer of the worker process `pid`, which serves several queues.
-    fn worker(&mut self, queue: &str, pid: u32, prefetch: u32) -> ConsumerId {
+    pub fn worker(&mut self, queue: &str, pid: u32, prefetch: u32) -> ConsumerId {
         let label = ConsumerLabel { name: None, host: Some("host".into()), pid: Some(pid) };
         let source = ConsumerSource::Queue {
             lease_ms: None,

@@ -1,7 +1,7 @@
 //! A job that waits for others enters its queue once: when they allow it, and neither earlier nor later.
 //!
-//! The graph is rebuilt from the sends in the log, and judged only by the arrivals, leases and removals of jobs. So this holds
-//! even if the model's rules for dependencies share a mistake with the state machine.
+//! The graph is rebuilt from the sends in the log, and judged only by the arrivals, leases, continuations and removals of jobs. So
+//! this holds even if the model's rules for dependencies share a mistake with the state machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,10 +56,11 @@ struct Progress {
 struct Graph<'a> {
     waiters: BTreeMap<Job, Waiter<'a>>,
     jobs: BTreeMap<Job, Progress>,
+    continuations: BTreeMap<Job, Job>,
 }
 
 pub(in crate::checkers) fn check(audit: &Audit<'_>) -> Checked {
-    let mut graph = Graph { waiters: waiters(audit)?, jobs: BTreeMap::new() };
+    let mut graph = Graph { waiters: waiters(audit)?, jobs: BTreeMap::new(), continuations: BTreeMap::new() };
     if graph.waiters.is_empty() {
         return Ok(());
     }
@@ -103,6 +104,12 @@ impl Graph<'_> {
         self.jobs.get(job).copied().unwrap_or_default()
     }
 
+    /// The progress of a job, and of each job with which it has continued in turn.
+    fn with_continuations(&self, job: &Job) -> impl Iterator<Item = Progress> {
+        let chain = std::iter::successors(Some(job.clone()), |job| self.continuations.get(job).cloned());
+        chain.take(self.continuations.len() + 1).map(|job| self.progress(&job))
+    }
+
     fn read(&mut self, event: &Event) -> Checked {
         // The jobs of a deleted queue may be removed much later.
         if let Event::Deleted { place } = event {
@@ -114,6 +121,7 @@ impl Graph<'_> {
         let Some(job) = job_of(event) else { return Ok(()) };
         let progress = self.jobs.entry(job.clone()).or_default();
         match event {
+            Event::Continued { by, .. } => _ = self.continuations.insert(job.clone(), (job.0, by.clone())),
             Event::Stored { cause, .. } => {
                 progress.copies += 1;
                 progress.arrivals += u32::from(matches!(cause, Arrival::Sent | Arrival::Due | Arrival::Released));
@@ -141,7 +149,8 @@ impl Graph<'_> {
 
     fn allows(&self, waiter: &Waiter<'_>) -> bool {
         let ignores_failures = waiter.wait.on_failure == OnFailure::Run;
-        let is_over = |job| self.progress(job).is_acked || (ignores_failures && self.has_failed(job));
+        let is_over =
+            |job| self.with_continuations(job).all(|it| it.is_acked) || (ignores_failures && self.has_failed(job));
         waiter.has_all_dependencies() && waiter.dependencies.iter().all(is_over)
     }
 
@@ -152,7 +161,7 @@ impl Graph<'_> {
         while let Some(job) = pending.pop() {
             let waiter = self.waiters.get(job).filter(|it| it.wait.on_failure == OnFailure::Wait);
             if seen.insert(job) {
-                pending.extend(waiter.into_iter().flat_map(|it| &it.dependencies));
+                pending.extend(waiter.into_iter().flat_map(|it| &it.dependencies).chain(self.continuations.get(job)));
             }
         }
         seen.into_iter().any(|job| self.progress(job).has_failed)
@@ -160,7 +169,8 @@ impl Graph<'_> {
 
     /// No job waits at the end of the entry in which its last dependency was acked.
     fn check_released(&self, audit: &Audit<'_>, state: usize) -> Checked {
-        let is_done = |job| matches!(self.progress(job), Progress { is_acked: true, copies: 0, .. });
+        let is_done =
+            |job| self.with_continuations(job).all(|it| matches!(it, Progress { is_acked: true, copies: 0, .. }));
         self.waiters.iter().try_for_each(|(job, waiter)| {
             let is_late =
                 matches!(self.progress(job), Progress { arrivals: 0, is_acked: false, has_failed: false, .. })

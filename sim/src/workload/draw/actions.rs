@@ -168,7 +168,7 @@ impl Draw<'_> {
             2 => AckUpTo,
             5 * self.on(Retries) => Nack(self.nack()),
             2 => Extend(self.maybe(0.7, |it| it.lease_ms().max(1))),
-            5 * self.on(Jobs) => Complete(self.job_result()),
+            5 * self.on(Jobs) => Complete(self.option(crate::plan::Feature::Tasks, 0.3, |it| it.job_ref().to_continuation()).unwrap_or_else(|| self.job_result())),
             2 * self.on(Jobs) => Progress(self.progress()),
             3 * self.on(Workers) => Return { prefetch: self.maybe(0.7, |it| it.usually(&[0, 1, 2, 16], &[u32::MAX])) },
             4 * self.on(AckAndSend) => AckAndSend { from: self.sender(), results: self.results() },

@@ -79,7 +79,10 @@ impl Draw<'_> {
             messages.iter_mut().for_each(|message| self.route(exchange, message));
         }
         if let Recipients::Job(target) = to {
-            messages.iter_mut().for_each(|message| self.adapt_options(target, &mut message.options));
+            for message in &mut messages {
+                self.adapt_options(target, &mut message.options);
+                message.headers.extend(self.control_header(target));
+            }
         }
         messages
     }

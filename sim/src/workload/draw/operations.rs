@@ -231,6 +231,8 @@ impl Draw<'_> {
             4 * self.on(Tasks) => GroupConcurrencyLimit(self.maybe(0.7, Self::group_limit)),
             2 * self.on(Tasks) => PrivateJobs(self.chance(0.4)),
             2 * self.on(Tasks) => DefaultTask(self.maybe(0.7, |_| Name::new("readings.store").expect("a name"))),
+            2 * self.on(Tasks) => UniquePerUser(self.chance(0.5)),
+            2 * self.on(Tasks) => DropOldestResults(self.chance(0.7)),
         })
     }
 

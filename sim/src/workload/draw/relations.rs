@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use restante_proto::job::JobState;
+use restante_model::Role;
 use restante_proto::job::dependencies::{JobRef, JobTarget, OnFailure, Unique, UniqueMode, Wait};
+use restante_proto::job::{JobState, headers};
 use restante_proto::limits;
 use restante_proto::messaging::idempotency::key_hash;
 use restante_proto::messaging::sharing::SendOptions;
@@ -72,6 +73,25 @@ impl Draw<'_> {
             options.delay_ms = 0;
             options.deliver_at = None;
         }
+    }
+
+    /// Sometimes a header that names a running job or a former key.
+    pub(super) fn control_header(&mut self, target: &JobTarget) -> Option<(String, String)> {
+        let JobRef { queue, id } = self.running_job().filter(|_| self.chance(0.4))?;
+        let name = self.pick(&[headers::CONTINUES_JOB, headers::PARENT_JOB, headers::FORMER_UNIQUE_KEY]);
+        let value = match name {
+            headers::FORMER_UNIQUE_KEY if target.unique.is_some() => format!("{:032x}", self.unique().key),
+            _ => format!("{queue}:{}", id.0),
+        };
+        Some((name.to_owned(), value))
+    }
+
+    fn running_job(&mut self) -> Option<JobRef> {
+        let leased = self.all(Role::Queue).flat_map(|queue| {
+            let jobs = queue.messages.values().filter(|it| it.is_leased());
+            jobs.map(|it| JobRef { queue: queue.name.clone(), id: it.message.id })
+        });
+        self.any(Vec::from_iter(leased))
     }
 
     pub(super) fn job_ref(&mut self) -> JobRef {

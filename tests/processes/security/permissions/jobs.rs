@@ -49,3 +49,41 @@ fn sender_cannot_read_await_or_replace_the_job_of_another() {
     assert_eq!(send(&bob, debounced.clone())["code"], "not_owner");
     assert_eq!(send(&server.admin_token, debounced)["replaced"], first["message_id"]);
 }
+
+#[test]
+fn sender_follows_and_cancels_its_own_jobs_and_their_continuations() {
+    let server = Server::start();
+    server.admin("PUT", "/v1/queues/jobs", json!({ "result_ttl_ms": 3_600_000, "lease_ms": 3_600_000 }));
+    server.admin("POST", "/v1/roles", json!({ "name": "sender", "permissions": ["send queue:jobs"] }));
+    let [ann, bob] = ["ann", "bob"].map(|user| {
+        server.admin("POST", "/v1/users", json!({ "name": user, "roles": ["sender"] }));
+        server.create_token(user).0
+    });
+    let send = |token: &str, mut message: Value| {
+        message["to"] = json!({ "queue": "jobs" });
+        message["payload"] = json!("");
+        server.send(token, "POST", "/v1/messages", &message).json()
+    };
+    let first = send(&ann, json!({}))["message_id"].take();
+    let headers = json!({ "continues-job": format!("jobs:{first}") });
+    let inner = send(&server.admin_token, json!({ "wait": { "expects": 1 }, "headers": headers }))["message_id"].take();
+    for id in [&first, &inner] {
+        for (method, action) in [("GET", ""), ("POST", "/cancel")] {
+            let target = format!("/v1/queues/jobs/jobs/{id}{action}");
+            let succeeds = [&bob, &ann].map(|token| server.send(token, method, &target, &Value::Null).status < 300);
+            assert_eq!(succeeds, [false, true], "{method} {target}");
+        }
+    }
+
+    let shared = json!({ "idempotency_key": "row-1", "headers": { "idempotency-scope": "queue" } });
+    assert_eq!(send(&ann, shared.clone())["message_id"], send(&bob, shared)["message_id"]);
+    let unique = json!({ "unique": { "key": "report" } });
+    assert_eq!(send(&ann, unique.clone())["message_id"], send(&bob, unique.clone())["message_id"]);
+    server.admin("PATCH", "/v1/queues/jobs", json!({ "unique_per_user": true }));
+    assert_ne!(send(&ann, unique.clone())["message_id"], send(&bob, unique)["message_id"]);
+
+    server.admin("PATCH", "/v1/queues/jobs", json!({ "unique_per_user": false, "private_jobs": false }));
+    let debounced = json!({ "debounce": { "key": "a" }, "delay_ms": 3_600_000 });
+    let of_worker = send(&server.admin_token, debounced.clone());
+    assert_eq!(send(&ann, debounced)["replaced"], of_worker["message_id"]);
+}

@@ -52,6 +52,8 @@ const FIELDS = [
   { name: "decline_timeout_ms", label: "Keep declined jobs for", type: "duration", unset: "1d", half: true },
   { name: "default_task", label: "Default task", unset: "None", half: true },
   { name: "private_jobs", label: "Private jobs", type: "checkbox", hint: "A user who may only send sees just its own jobs and results." },
+  { name: "unique_per_user", label: "Unique keys per user", type: "checkbox", hint: "The unique jobs of different users are never merged." },
+  { name: "drop_oldest_results", label: "Drop oldest results", type: "checkbox", hint: "Full results do not stop the queue." },
 ];
 
 /** The values of `FIELDS`, which have the rate limit in three parts. */

@@ -107,7 +107,7 @@ impl Model {
             let missing = limit.per_ms.saturating_sub(queue.bucket.units(limit, self.now.elapsed));
             (missing > 0).then(|| later(self.now.elapsed, missing.div_ceil(limit.count.into())))
         });
-        let expiry = queue.records.values().next().map(|it| later(it.since, queue.settings.result_ttl_ms.unwrap_or(0)));
+        let expiry = queue.records.values().next().map(|it| later(it.since, self.results_kept_ms(queue)));
         let end_of_pause = Some(queue.paused_until).filter(|until| *until > self.now.elapsed);
         [token, end_of_pause, self.next_rerouting(of), self.suspects_review(of), self.declined_review(of), expiry]
             .into_iter()

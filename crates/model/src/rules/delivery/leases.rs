@@ -247,6 +247,7 @@ impl Model {
         if !stored.history.is_suspect && stored.declined_by().is_none() {
             self.destinations[&place.id].queue.last_group.insert(stored.message.priority, stored.group);
         }
+        self.require_exclusion(self.job_key(place.id, stored.message.id));
         self.spend(place.id, Some(offset), |limit| limit.per_ms);
         self.emit(Event::Leased { place, consumer: id, tag, lease, stored });
     }
@@ -343,6 +344,9 @@ impl Model {
             }
             _ if self.consumers[&id].leases[&tag].is_cancelled => return self.end_cancelled(id, tag, Ending::Returned),
             Settlement::Ack | Settlement::Complete(_) => {
+                if let Settlement::Complete(result) = settlement {
+                    self.continue_job(id, tag, result);
+                }
                 self.end_attempt(id, tag, None);
                 let (queue, offset) = self.end_lease(id, tag, Ending::Acked);
                 let job = self.remove(queue, offset, Removal::Acked).message.id;

@@ -7,6 +7,7 @@ use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, l
 
 use crate::rules::destinations::capacity::Load;
 use crate::rules::destinations::settings::is_exhausted;
+use crate::rules::sending::delays::NEVER;
 use crate::state::{ensure, invalid, later};
 use crate::{Arrival, Deadline, Delayed, Event, Model, Place, Removal, Role, Slot, Status, Stored, Work};
 
@@ -190,6 +191,7 @@ impl Model {
                 due,
                 stored: Stored { attempts: Vec::new(), ..stored },
                 is_waiting: false,
+                redriven: None,
                 last_value: None,
                 owner: None,
                 was_due: None,
@@ -271,7 +273,7 @@ impl Model {
         let attempts = stored.history.attempts;
         let error = stored.history.last_error.clone();
         let task = stored.message.counted_task();
-        self.move_to(target, stored, Some(DeadLetter { origin, attempts, error, at: self.now.utc }));
+        self.move_to(target, stored, Some(DeadLetter { origin, attempts, error, at: self.now.utc }), false);
         if self.destinations[&id].role == Role::Queue && !self.follows_previous_release() {
             let offset = self.destinations[&target].end;
             self.destinations[&target].messages[&offset].charged_to = Some(self.log_of(id));
@@ -282,7 +284,7 @@ impl Model {
     }
 
     /// A moved message keeps its delivery count, but starts over with its attempts and its age.
-    fn move_to(&mut self, target: Id, stored: Stored, dead_letter: Option<DeadLetter>) {
+    fn move_to(&mut self, target: Id, stored: Stored, dead_letter: Option<DeadLetter>, awaits_turn: bool) {
         let cause = if dead_letter.is_some() { Arrival::DeadLettered } else { Arrival::Redriven };
         let history = History { deliveries: stored.history.deliveries, dead_letter, ..History::default() };
         let entered_at = self.now.elapsed;
@@ -300,7 +302,23 @@ impl Model {
             ..stored
         };
         self.free_capacity(target, Load::of(&moved.message));
-        self.append(target, moved, cause);
+        if awaits_turn {
+            let Place { namespace, address: to, .. } = self.place(target);
+            self.schedule(Delayed {
+                namespace,
+                to,
+                destination: Some(target),
+                due: NEVER,
+                redriven: Some(moved.attempts.clone()),
+                stored: Stored { attempts: Vec::new(), ..moved },
+                is_waiting: true,
+                last_value: None,
+                owner: None,
+                was_due: None,
+            });
+        } else {
+            self.append(target, moved, cause);
+        }
         self.issue_receipts();
     }
 
@@ -351,10 +369,24 @@ impl Model {
             return false;
         };
         let job = self.job_key(target, stored.message.id);
+        let revives = !self.destinations[&target].routes_dead_letters();
+        let owner = self.key_owner(job).filter(|_| revives);
+        if owner == Some(job) && self.is_superseded(job) {
+            return false;
+        }
+        let is_first = owner.is_none_or(|owner| self.join_line(owner, job));
         let stored = self.remove(id, offset, Removal::Redriven);
-        self.move_to(target, stored, None);
-        if !self.destinations[&target].routes_dead_letters() {
+        self.move_to(target, stored, None, !is_first);
+        if revives {
             self.revive(job);
+        }
+        if let Some(owner) = owner
+            && let Some(key) = self.nodes[&owner].unique.clone()
+        {
+            if owner != job {
+                self.follow_continuation(owner, job);
+            }
+            self.pass_turn(owner.0, &key);
         }
         true
     }

@@ -63,7 +63,11 @@ impl Model {
         }
         let id = self.topic_log(call.namespace(), name)?.id;
         ensure(!retention.last_per_key || self.destinations[&id].tiered().next().is_none(), ErrorCode::Tiered)?;
-        self.destinations[&id].topic.retention = retention;
+        let of = &mut self.destinations[&id];
+        // A compaction that starts reads the oldest message, whether or not it removes that.
+        self.entry.work.has_progressed |=
+            retention.last_per_key && !of.topic.retention.last_per_key && !of.messages.is_empty();
+        of.topic.retention = retention;
         self.entry.to_review.insert(id);
         Ok(())
     }

@@ -3,6 +3,8 @@
 //! A waiting job is scheduled, and its due time is its timer. Whatever can change the verdict of a job **marks** it. The end of an
 //! entry takes **steps** until no mark is left or the budget is spent. A step passes the verdict of a marked job to one dependent.
 
+use std::sync::Arc;
+
 use restante_proto::job::JobState;
 use restante_proto::job::dependencies::{OnFailure, WaitProgress};
 use restante_proto::{Id, MessageId};
@@ -26,7 +28,9 @@ impl Model {
     }
 
     pub(super) fn remove_if_unused(&mut self, job: JobKey) {
-        if matches!(self.nodes[&job], Node { unique: None, waiter: None, .. }) && self.dependents(job).is_empty() {
+        if matches!(self.nodes[&job], Node { unique: None, waiter: None, continuation: None, .. })
+            && self.dependents(job).is_empty()
+        {
             self.nodes.take(&job);
             self.marks.take(&job);
         }
@@ -37,7 +41,10 @@ impl Model {
         node.ended = Some(state);
         node.is_dead_letter = state == JobState::DeadLettered;
         node.result = None;
-        node.unique = None;
+        if state != JobState::Acked {
+            self.unlink_continuation(job);
+        }
+        self.update_key(job);
         self.entry.acked_nodes.extend((state == JobState::Acked).then_some(job));
         self.mark(job);
         self.remove_if_unused(job);
@@ -85,14 +92,19 @@ impl Model {
             return self.end_node(next, JobState::Forgotten);
         }
         self.check_timeout(job);
+        self.update_key(job);
         let mut left = self.dependents(job).into_iter().filter(|(_, id)| *id >= from);
         if let Some(dependent) = left.next() {
             self.pass_verdict(job, dependent);
         }
         if let Some((_, next)) = left.next() {
-            self.continue_from(job, next);
-        } else if self.has_unreadable_dependencies(job) {
+            return self.continue_from(job, next);
+        }
+        self.trim_continuation(job);
+        if self.has_unreadable_dependencies(job) {
             self.remove_dependency(job);
+        } else {
+            self.remove_if_unused(job);
         }
     }
 
@@ -118,16 +130,24 @@ impl Model {
             return self.remove_if_unused(job);
         };
         self.waiter_mut(job).removed += 1;
-        if self.dependents(dependency).is_empty() {
-            self.nodes[&dependency].result = None;
-            self.mark(dependency);
-            self.remove_if_unused(dependency);
-        }
+        self.lose_dependent(dependency);
         self.continue_from(job, Id(u64::MAX));
+    }
+
+    /// A job keeps its result only while it has dependents.
+    pub(super) fn lose_dependent(&mut self, job: JobKey) {
+        if self.dependents(job).is_empty() {
+            self.nodes[&job].result = None;
+            self.mark(job);
+            self.remove_if_unused(job);
+        }
     }
 
     /// Has `job` count the verdict of one dependency, and applies its policy.
     pub(super) fn pass_verdict(&mut self, dependency: JobKey, job: JobKey) {
+        if self.nodes[&job].continuation.is_some_and(|it| it.job == dependency) {
+            return self.follow_continuation(job, dependency);
+        }
         let verdict = self.nodes[&dependency].verdict();
         let before = self.nodes[&job].verdict();
         let waiter = self.waiter_mut(job);
@@ -151,10 +171,18 @@ impl Model {
     pub(super) fn release_if_complete(&mut self, job: JobKey) {
         let Some(waiter) = self.nodes[&job].waiting() else { return };
         let WaitProgress { total, acked, failed, on_failure, is_barrier, .. } = waiter.progress();
-        let due = waiter.not_before.filter(|due| !due.is_due(self.now));
+        let Waiter { not_before, delay_ms, ttl_ms, .. } = *waiter;
+        let end_of_delay = Deadline::Elapsed(later(self.now.elapsed, delay_ms));
+        let due = not_before.or(Some(end_of_delay)).filter(|due| !due.is_due(self.now));
         if (acked == total || (on_failure == OnFailure::Run && acked + failed == total))
             && let Some((_, key)) = self.end_wait(job, WaitEnd::Complete)
         {
+            if (delay_ms, ttl_ms) != (0, 0) {
+                let message = Arc::make_mut(&mut self.scheduled[&key].stored.message);
+                let deadlines = message.expires.into_iter().chain(end_of_delay.end_of_ttl(ttl_ms));
+                message.expires = deadlines.min_by_key(|deadline| deadline.remaining_ms(self.now));
+                message.due = end_of_delay.utc(self.now);
+            }
             if is_barrier {
                 self.unschedule_copy(key, Removal::Acked);
             } else if due.is_none() && self.is_permitted(&self.scheduled[&key]) {

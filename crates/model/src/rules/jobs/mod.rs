@@ -1,6 +1,7 @@
 //! Jobs: the messages of a queue, followed by id. A queue that keeps results records how each of them ends.
 
 mod attempts;
+mod continuations;
 mod declined;
 pub(super) mod dependencies;
 mod relations;
@@ -8,6 +9,7 @@ mod releases;
 mod schedules;
 mod slots;
 mod suspects;
+mod unique;
 
 use std::ops::Range;
 
@@ -21,7 +23,7 @@ use restante_proto::{ErrorCode, Id, MessageId, Offset, limits};
 
 use crate::rules::delivery::retries::shortened;
 use crate::state::{Location, Rest, ensure, later};
-use crate::{Deadline, Destination, JobRecord, Model, Need, Queue, Removal, Status, Stored, Work};
+use crate::{Deadline, Destination, JobRecord, Model, Need, Owner, Queue, Removal, Status, Stored, Work};
 
 impl Queue {
     pub(super) fn add_job(&mut self, id: MessageId) {
@@ -48,7 +50,6 @@ impl Model {
         };
         let job = self.job_key(id, stored.message.id);
         if self.nodes.get(&job).is_some_and(|node| node.ended.is_none()) {
-            self.destinations[&id].queue.unique.remove_where(|(last, _)| *last == stored.message.id);
             self.end_node(job, state);
         }
         let queue = &self.destinations[&id].queue;
@@ -58,7 +59,7 @@ impl Model {
         let needs_room = state == JobState::Expired || (state == JobState::Acked && is_barrier);
         if queue.settings.result_ttl_ms.is_none()
             || state == JobState::Forgotten
-            || (needs_room && self.has_full_results(queue))
+            || (needs_room && self.has_full_results(queue) && !queue.settings.drop_oldest_results)
         {
             return;
         }
@@ -103,6 +104,13 @@ impl Model {
         queue.result_bytes() >= self.result_limit(queue)
     }
 
+    /// How long a queue keeps its oldest record.
+    pub(super) fn results_kept_ms(&self, queue: &Queue) -> u64 {
+        let ttl_ms = queue.settings.result_ttl_ms.unwrap_or(0);
+        let drops = queue.settings.drop_oldest_results && self.has_full_results(queue);
+        if drops { ttl_ms.min(limits::RESULT_KEPT_MS_MIN) } else { ttl_ms }
+    }
+
     /// Whether a queue may replace the message at `offset` with a result. One that frees space always may.
     pub(super) fn admits_result(&self, id: Id, offset: Offset, result: &Bytes) -> bool {
         let of = &self.destinations[&id];
@@ -132,10 +140,14 @@ impl Model {
     }
 
     pub(super) fn expire_results(&mut self, id: Id) {
+        let mut removed = None;
         loop {
             let queue = &self.destinations[&id].queue;
             let Some((&oldest, &JobRecord { since, .. })) = queue.records.first() else { return };
-            if later(since, queue.settings.result_ttl_ms.unwrap_or(0)) > self.expiry_stamp().elapsed {
+            // The records of one millisecond are removed together.
+            if removed.replace(since) != Some(since)
+                && later(since, self.results_kept_ms(queue)) > self.expiry_stamp().elapsed
+            {
                 return;
             }
             let position = (since.0.into(), u64::MAX - queue.results().count() as u64, 0);
@@ -144,14 +156,29 @@ impl Model {
             }
             let record = self.destinations[&id].queue.records.take(&oldest).expect("the record exists");
             let job = self.job_key(id, record.details.info.id);
-            if !record.is_replaced && self.nodes.get(&job).is_some_and(|node| node.waiter.is_some()) {
+            if !record.is_replaced
+                && self.nodes.get(&job).is_some_and(|it| it.waiter.is_some() || it.continuation.is_some())
+            {
                 self.mark(job);
             }
         }
     }
 
-    pub(super) fn cancel_job(&mut self, queue: Id, id: MessageId) -> Result<(), ErrorCode> {
+    /// Without `manage`, a user can cancel only its own jobs.
+    fn check_cancel(&self, actor: &Actor, of: &Destination, ids: &[MessageId]) -> Result<(), ErrorCode> {
+        let is_of_other = |id: &MessageId| {
+            let job = self.job_key(of.id, *id);
+            self.locate(of, *id).is_some_and(|at| !self.is_own_job(&Owner::of(actor), job, self.sender_at(of, at)))
+        };
+        if self.follows_release_0_3() || !ids.iter().any(is_of_other) {
+            return Ok(());
+        }
+        self.authorize(actor, &[Need::On(Action::Manage, Kind::Queue, of.name.to_string())])
+    }
+
+    pub(super) fn cancel_job(&mut self, actor: &Actor, queue: Id, id: MessageId) -> Result<(), ErrorCode> {
         let of = &self.destinations[&queue];
+        self.check_cancel(actor, of, &[id])?;
         match (self.job(of, id)?.state, self.locate(of, id)) {
             (state, Some(at)) if !state.has_ended() => self.remove_job(queue, at, Removal::Cancelled),
             (state, _) => ensure(state == JobState::Cancelled, ErrorCode::WrongJobState { id, state })?,
@@ -192,6 +219,9 @@ impl Model {
         states.retain(|state| change.states.is_empty() || change.states.contains(state));
         if states.contains(&JobState::DeadLettered) {
             self.authorize(actor, &[Need::On(Action::Manage, Kind::Queue, self.dead_letter_queue(of).to_string())])?;
+        }
+        if change.action == JobAction::Cancel {
+            self.check_cancel(actor, of, &change.jobs)?;
         }
         let queue = of.id;
         let as_of = change.as_of.unwrap_or(u64::MAX);

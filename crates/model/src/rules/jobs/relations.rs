@@ -1,18 +1,17 @@
-//! Sends of jobs that are unique, wait for others or are awaited.
+//! Sends of jobs that wait for others or are awaited.
 
 use std::collections::BTreeSet;
 
-use restante_proto::job::JobState;
-use restante_proto::job::dependencies::{BadRelation, JobRef, JobTarget, Unique, UniqueMode};
+use restante_proto::job::dependencies::{BadRelation, JobRef, JobTarget};
+use restante_proto::job::headers;
 use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::security::auth::Actor;
 use restante_proto::security::permission::{Action, Kind};
-use restante_proto::{Id, MessageId, SendOutcome, SendRejection, limits};
+use restante_proto::{MessageId, SendOutcome, SendRejection, limits};
 
-use crate::rules::destinations::capacity::Load;
 use crate::rules::sending::delays::NEVER;
 use crate::state::{Location, ensure, later};
-use crate::{Destination, JobKey, Message, Model, Node, Owner, Removal, Verdict, Waiter};
+use crate::{Destination, JobKey, Message, Model, Node, Owner, Verdict, Waiter};
 
 fn bad(job: MessageId, problem: BadRelation) -> SendRejection {
     SendRejection::Relation { job, problem }
@@ -24,7 +23,7 @@ impl Model {
         actor: &Actor,
         message: Message,
         target: &JobTarget,
-        options: SendOptions,
+        mut options: SendOptions,
     ) -> Result<SendOutcome, SendRejection> {
         let queue = self.usable_queue(actor.namespace, &target.queue).or(Err(SendRejection::NoSuchQueue))?.id;
         if let Some(unique) = target.unique {
@@ -33,7 +32,11 @@ impl Model {
         let (named, nodes) = self.named_dependencies(actor, target.depends_on())?;
         let dependent = target.awaited_by.as_ref().map(|job| self.expecting(actor, job, &named)).transpose()?;
         let job = self.job_key(queue, message.id);
-        let task = message.task();
+        let node = self.node_of(actor, &message, dependent);
+        // A job with a delivery instant keeps that, and the TTL that starts then.
+        let starts_later = target.wait.is_some() && options.deliver_at.is_none() && !self.follows_release_0_3();
+        let delay_ms = if starts_later { std::mem::take(&mut options.delay_ms) } else { 0 };
+        let ttl_ms = if starts_later { std::mem::take(&mut options.ttl_ms) } else { 0 };
         let from = self.sender_of(message.producer);
         let (mut outgoing, route) = self.prepare(from, message, Target::Queue(&target.queue), options, None)?;
 
@@ -45,6 +48,8 @@ impl Model {
             dependencies,
             removed: 0,
             not_before: outgoing.due,
+            delay_ms,
+            ttl_ms,
             end: None,
         });
         named.iter().zip(nodes).for_each(|(job, node)| self.nodes.put(*job, node));
@@ -53,7 +58,7 @@ impl Model {
             self.waiter_mut(dependent).dependencies.push((job, Verdict::Pending));
         }
         let timeout = waiter.as_ref().map(|it| it.next_check(outgoing.stored.expires(), self.now).unwrap_or(NEVER));
-        self.nodes.put(job, Node { sender: Some(Owner::of(actor)), task, waiter, ..Node::default() });
+        self.nodes.put(job, Node { waiter, ..node });
         self.remove_if_unused(job);
         let Some(timeout) = timeout else { return Ok(self.store(&outgoing, &route)) };
         outgoing.due = Some(timeout);
@@ -80,15 +85,17 @@ impl Model {
     }
 
     /// The node that a job needs as a dependency, if the actor may read it. Its queue or another dependent must still know it.
-    fn dependency(&self, actor: &Actor, job: &JobRef) -> Option<(JobKey, Node)> {
+    pub(super) fn dependency(&self, actor: &Actor, job: &JobRef) -> Option<(JobKey, Node)> {
         let of = self.queue(actor.namespace, &job.queue).ok()?;
         let key = self.job_key(of.id, job.id);
         let node = match self.nodes.get(&key).cloned() {
-            Some(node) if node.ended.is_none() || !self.dependents(key).is_empty() => node,
+            Some(node) if node.ended.is_none() || node.continuation.is_some() || !self.dependents(key).is_empty() => {
+                node
+            }
             Some(node) => Node { result: self.new_node(of, job.id)?.result, ..node },
             None => self.new_node(of, job.id)?,
         };
-        self.shows_job(actor, of, node.sender.as_ref()).then_some((key, node))
+        self.shows_job(actor, of, job.id, node.sender.as_ref()).then_some((key, node))
     }
 
     /// A dead letter from release 0.2, or from an earlier queue with this name, has failed permanently.
@@ -106,7 +113,7 @@ impl Model {
         })
     }
 
-    fn check_owner(&self, actor: &Actor, of: &Destination, id: MessageId) -> Result<(), SendRejection> {
+    pub(super) fn check_owner(&self, actor: &Actor, of: &Destination, id: MessageId) -> Result<(), SendRejection> {
         let is_own = self.nodes[&self.job_key(of.id, id)].sender == Some(Owner::of(actor));
         ensure(is_own || self.permits(actor, Action::Manage, Kind::Queue, &of.name), bad(id, BadRelation::NotOwner))
     }
@@ -136,66 +143,19 @@ impl Model {
         Ok(key)
     }
 
-    /// A debounced job replaces the holder of its key, unless that has dependents or has reached the maximum wait.
-    fn send_unique(
-        &mut self,
-        actor: &Actor,
-        message: Message,
-        queue: Id,
-        Unique { key, mode }: Unique,
-        mut options: SendOptions,
-    ) -> Result<SendOutcome, SendRejection> {
-        let of = self.destinations[&queue].clone();
-        let id = message.id;
-        let mut since = self.now.elapsed;
-        let mut replaced = None;
-        if let Some(&(last, first_sent)) = of.queue.unique.get(&key)
-            && let Some(at) = self.locate(&of, last).filter(|at| self.holds_key(&of, *at, mode))
-        {
-            let UniqueMode::Debounce { max_wait_ms } = mode else {
-                self.record_packet_id(self.producers[&message.producer].sender, message.producer, options);
-                return Ok(SendOutcome::Merged(last));
-            };
-            let left_ms = later(first_sent, max_wait_ms).0.saturating_sub(self.now.elapsed.0);
-            if left_ms > 0 && self.dependents(self.job_key(queue, last)).is_empty() {
-                self.check_owner(actor, &of, last)?;
-                options.delay_ms = options.delay_ms.min(left_ms);
-                since = first_sent;
-                replaced = Some((last, at));
+    /// The node of a new job, which `dependent` awaits.
+    pub(super) fn node_of(&self, actor: &Actor, message: &Message, dependent: Option<JobKey>) -> Node {
+        let continued = headers::continued_job(&message.content).filter(|_| !self.follows_release_0_3());
+        let requester = continued.and_then(|job| {
+            if let Some(dependent) = dependent {
+                return self.nodes[&dependent].requester.clone();
             }
-        }
-        let node = Node { sender: Some(Owner::of(actor)), task: message.task(), unique: Some(key), ..Node::default() };
-        let freed = replaced.and_then(|(_, at)| self.copy_at(&of, at)).map(|it| (queue, Load::of(&it.message)));
-        let (outgoing, route) =
-            self.prepare(self.sender_of(message.producer), message, Target::Queue(&of.name), options, freed)?;
-        if let Some((_, at)) = replaced {
-            // A replacement is admitted even at the limits, so it leaves a record only well within them.
-            let has_room = of.queue.result_bytes() < self.result_limit(&of.queue) / 2
-                && self.admits_more(queue, limits::JOB_RECORD_COST_BYTES);
-            self.remove_job(queue, at, if has_room { Removal::Cancelled } else { Removal::Purged });
-            if let Some(record) = self.last_record(queue).filter(|_| has_room) {
-                record.details.replaced_by = Some(id);
+            let of = self.queue(actor.namespace, &job.queue).ok()?;
+            match self.nodes.get(&self.job_key(of.id, job.id)) {
+                Some(node) => node.requester.clone().or(node.sender.clone()),
+                None => self.sender_at(of, self.locate(of, job.id)?).cloned(),
             }
-        }
-        self.nodes.put(self.job_key(queue, id), node);
-        self.destinations[&queue].queue.unique.put(key, (id, since));
-        let outcome = self.store(&outgoing, &route);
-        Ok(replaced.map_or(outcome, |(last, _)| SendOutcome::Replaced(last)))
-    }
-
-    /// A job that is about to be removed or suspended holds no key, because a send that is merged into it would be lost.
-    fn holds_key(&self, of: &Destination, at: Location, mode: UniqueMode) -> bool {
-        match at {
-            Location::Scheduled(key) => {
-                !self.is_cancelled(&self.scheduled[&key]) && self.is_permitted(&self.scheduled[&key])
-            }
-            Location::Queued(offset) => {
-                let has_started = of.messages[&offset].is_leased() || of.messages[&offset].history.deliveries > 0;
-                let is_ending =
-                    self.job_at(of, at).info.state == JobState::Cancelled || self.awaits_purge(of.id, offset);
-                !is_ending && (!has_started || mode == UniqueMode::UntilEnded)
-            }
-            Location::DeadLetter(..) | Location::Recorded(_) => false,
-        }
+        });
+        Node { sender: Some(Owner::of(actor)), task: message.task(), requester, ..Node::default() }
     }
 }

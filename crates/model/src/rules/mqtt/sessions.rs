@@ -175,6 +175,7 @@ impl Model {
             owner,
             was_due: None,
             is_waiting: false,
+            redriven: None,
             to,
             destination: None,
             due,

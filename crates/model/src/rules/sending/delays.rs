@@ -1,6 +1,7 @@
 //! Delayed messages. One that was accepted arrives when it is due, unless it is cancelled or its destination deleted.
 //! It is suspended while its sender lacks the permission for it, or a subscriber that must get it lacks the share.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use restante_proto::messaging::mqtt_topic::is_reserved;
@@ -37,11 +38,12 @@ impl Model {
 
     /// Delivers by due time, and then in the order of acceptance.
     pub(in crate::rules) fn deliver_due(&mut self) {
-        let mut due = self.scheduled.keys_where(|delayed| delayed.due.is_due(self.now));
-        due.sort_by_key(|key| self.position_of(&self.scheduled[key], self.time_of(self.scheduled[key].due)));
-        for key in due {
+        // The end of one job can make the next of its unique key due.
+        let mut passed = BTreeSet::new();
+        while let Some(key) = self.next_due(&passed) {
             let position = self.position_of(&self.scheduled[&key], self.time_of(self.scheduled[&key].due));
             if !self.reaches_timer(Work::Delays, self.scheduled[&key].namespace, position) {
+                passed.insert(key);
                 continue;
             }
             let delayed = &self.scheduled[&key];
@@ -62,7 +64,11 @@ impl Model {
                 self.mark(self.job_key(queue, delayed.stored.message.id));
                 self.scheduled[&key].due = NEVER;
             } else if self.is_permitted(delayed) {
-                let is_marked = !is_will && !delayed.is_retry() && self.was_due_at_restore(delayed);
+                if !self.may_enter_queue(key) {
+                    continue;
+                }
+                let delayed = &self.scheduled[&key];
+                let is_marked = !is_will && delayed.owner.is_some() && self.was_due_at_restore(delayed);
                 let recipients = self.deliver(key);
                 if is_marked {
                     for id in recipients {
@@ -71,10 +77,16 @@ impl Model {
                     }
                 }
             } else {
+                self.job_of(delayed).into_iter().for_each(|job| self.leave_line(job));
                 let delayed = &mut self.scheduled[&key];
                 delayed.was_due.get_or_insert(std::mem::replace(&mut delayed.due, NEVER));
             }
         }
+    }
+
+    fn next_due(&self, passed: &BTreeSet<u64>) -> Option<u64> {
+        let due = self.scheduled.iter().filter(|(key, it)| it.due.is_due(self.now) && !passed.contains(key));
+        due.min_by_key(|(_, it)| self.position_of(it, self.time_of(it.due))).map(|(key, _)| *key)
     }
 
     fn position_of(&self, delayed: &Delayed, time: i128) -> Position {
@@ -178,10 +190,15 @@ impl Model {
         };
         let cause = match delayed.is_waiting {
             true => Arrival::Released,
+            false if delayed.redriven.is_some() => Arrival::Redriven,
             false if delayed.is_retry() => Arrival::Returned,
             false => Arrival::Due,
         };
-        let Delayed { namespace, destination, mut stored, mut last_value, owner, .. } = delayed;
+        let Delayed { namespace, destination, mut stored, mut last_value, owner, redriven, .. } = delayed;
+        if let Some((id, attempts)) = destination.zip(redriven) {
+            self.append(id, Stored { attempts, entered_at: self.now.elapsed, ..stored }, cause);
+            return vec![id];
+        }
         if cause != Arrival::Returned {
             Arc::make_mut(&mut stored.message).visible_at = self.now.elapsed;
             self.restart_ages(&stored.message);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use restante_proto::job::headers::{CONTROL_HEADERS, IDEMPOTENCY_IGNORE, shares_idempotency_key};
 use restante_proto::limits::usage::LimitScope;
 use restante_proto::messaging::session::is_hidden;
 use restante_proto::messaging::sharing::{
@@ -87,10 +88,19 @@ impl Route {
 }
 
 /// What a retry must repeat: the recipients, the options, and all but the trace headers.
-fn fingerprint(to: &Target<'_>, options: SendOptions, content: &Bytes) -> Bytes {
+fn fingerprint(to: &Target<'_>, options: SendOptions, content: &Bytes, ignored: &[&str]) -> Bytes {
     let (mut headers, payload) = decode_content(content).unwrap_or((Vec::new(), content.clone()));
-    headers.retain(|(name, _)| !TRACE_HEADERS.contains(&name.as_str()));
+    headers.retain(|(name, _)| !TRACE_HEADERS.iter().chain(ignored).any(|it| it == name));
     frame::encode(&(to, options, headers, payload))
+}
+
+/// The fingerprint that is stored with an idempotency key, and then those that an earlier release may have stored for the same call.
+fn key_fingerprints(to: &Target<'_>, options: SendOptions, content: &Bytes) -> Vec<Bytes> {
+    let (headers, _) = decode_content(content).unwrap_or_default();
+    let listed = headers.iter().find(|(name, _)| name == IDEMPOTENCY_IGNORE).map_or("", |(_, value)| value);
+    let listed = listed.split(',').map(str::trim).filter(|name| !name.is_empty());
+    let all = Vec::from_iter(listed.chain(CONTROL_HEADERS));
+    [&all[..], &CONTROL_HEADERS, &[]].map(|ignored| fingerprint(to, options, content, ignored)).into()
 }
 
 impl Model {
@@ -150,14 +160,18 @@ impl Model {
         content: &Bytes,
         send: impl FnOnce(&mut Self) -> Result<SendOutcome, SendRejection>,
     ) {
-        let fingerprint = Some(fingerprint(to, options, content));
+        let fingerprint = fingerprint(to, options, content, &[]);
+        let reads_headers = !self.follows_release_0_3() && !matches!(to, Target::AckAndSend(_));
+        let fingerprints =
+            if reads_headers { key_fingerprints(to, options, content) } else { vec![fingerprint.clone()] };
         let fans_out = match to {
             Target::Job(job) => !job.depends_on().is_empty(),
             _ => !matches!(to, Target::Client(_) | Target::Queue(_)),
         };
-        self.send_once(call, numbering, (fingerprint.clone(), content), fans_out, |model| {
+        self.send_once(call, numbering, (Some(fingerprint), content), fans_out, |model| {
             let send = |model: &mut Self| send(model).map(|outcome| SendAck::new(outcome, id));
-            let result = model.once_per_key(numbering.producer, to, options.idempotency_key, fingerprint, send);
+            let result =
+                model.once_per_key(numbering.producer, (to, content), options.idempotency_key, fingerprints, send);
             result.unwrap_or_else(SendAck::from)
         });
     }
@@ -167,9 +181,9 @@ impl Model {
     fn once_per_key(
         &mut self,
         producer: ProducerId,
-        to: &Target<'_>,
+        (to, content): (&Target<'_>, &[u8]),
         hash: Option<u128>,
-        fingerprint: Option<Bytes>,
+        fingerprints: Vec<Bytes>,
         send: impl FnOnce(&mut Self) -> Result<SendAck, SendRejection>,
     ) -> Result<SendAck, SendRejection> {
         let Some(hash) = hash else { return send(self) };
@@ -182,17 +196,31 @@ impl Model {
             Target::Job(job) => frame::encode(&Target::Queue(&job.queue)).into(),
             to => frame::encode(to).into(),
         };
-        let sender = self.producers[&producer].sender;
-        let key = IdempotencyKey { sender, scope, hash };
-        if let Some((_, first)) = self.keys.get(&key) {
-            ensure(first.fingerprint == fingerprint, SendRejection::KeyReused)?;
+        let holders = self.idempotency_key_holders(self.producers[&producer].sender, to, content);
+        let keys = Vec::from_iter(holders.iter().map(|&sender| IdempotencyKey { sender, scope: scope.clone(), hash }));
+        if let Some((_, first)) = keys.iter().find_map(|key| self.keys.get(key)) {
+            ensure(first.fingerprint.as_ref().is_some_and(|it| fingerprints.contains(it)), SendRejection::KeyReused)?;
             return Ok(SendAck { duplicate: true, ..first.ack });
         }
         let limit = (self.quotas.inbox_bytes / limits::IDEMPOTENCY_KEY_COST_BYTES).max(1);
-        ensure(self.key_count(sender) < limit, SendRejection::TooManyKeys { limit })?;
+        ensure(holders.iter().all(|it| self.key_count(*it) < limit), SendRejection::TooManyKeys { limit })?;
         let ack = send(self)?;
-        self.keys.put(key, (self.now.elapsed, SendRecord { fingerprint, ack }));
+        for key in keys {
+            self.keys.put(key, (self.now.elapsed, SendRecord { fingerprint: fingerprints.first().cloned(), ack }));
+        }
         Ok(ack)
+    }
+
+    /// The destinations that store the idempotency key of a send: its sender, and its queue if it asks for that.
+    fn idempotency_key_holders(&self, sender: Id, to: &Target<'_>, content: &[u8]) -> Vec<Id> {
+        let queue = match to {
+            _ if self.follows_release_0_3() || !shares_idempotency_key(content) => return vec![sender],
+            Target::Queue(name) => name,
+            Target::Job(job) => job.queue.as_str(),
+            _ => return vec![sender],
+        };
+        let queue = self.usable_queue(self.destinations[&sender].namespace, queue);
+        [sender].into_iter().chain(queue.map(|it| it.id)).collect()
     }
 
     fn compose(&self, id: MessageId, Numbering { producer, sequence, .. }: Numbering, content: Bytes) -> Message {
@@ -247,20 +275,22 @@ impl Model {
     ) -> Result<(Outgoing<'a>, Route), SendRejection> {
         let outgoing = self.address(from, message, to, options);
         let route = self.route(&outgoing, &[], replaced)?;
-        let sender = outgoing.sender;
+        let content = &outgoing.stored.message.content;
+        let holders =
+            options.idempotency_key.map(|_| self.idempotency_key_holders(outgoing.sender, &outgoing.to, content));
         let caller = outgoing.owner.clone();
         let mut routed = (outgoing, route);
         let freed = replaced.map_or(0, |(_, load)| load.bytes);
-        self.admit(&caller, options.idempotency_key.map(|_| sender), std::slice::from_mut(&mut routed), freed)?;
+        self.admit(&caller, holders.into_iter().flatten(), std::slice::from_mut(&mut routed), freed)?;
         Ok(routed)
     }
 
     /// Holds the messages of one command to the storage limits, unless it frees as much as it stores. It also stores an
-    /// idempotency key for `keyed_sender`. A subscriber whose owner has used its share counts as full.
+    /// idempotency key for each of `key_holders`. A subscriber whose owner has used its share counts as full.
     pub(in crate::rules) fn admit(
         &self,
         caller: &Owner,
-        keyed_sender: Option<Id>,
+        key_holders: impl IntoIterator<Item = Id>,
         routed: &mut [(Outgoing<'_>, Route)],
         mut freed: u64,
     ) -> Result<(), SendRejection> {
@@ -281,7 +311,7 @@ impl Model {
                 it.stored.message.topic.as_ref().and_then(|topic| self.contents(it.namespace)?.last_values.get(topic));
             freed += previous.filter(|_| it.due.is_none() && change.is_some()).map_or(0, |kept| kept.message.cost());
         }
-        others.extend(keyed_sender.map(|id| (owner(id), limits::IDEMPOTENCY_KEY_COST_BYTES)));
+        others.extend(key_holders.into_iter().map(|id| (owner(id), limits::IDEMPOTENCY_KEY_COST_BYTES)));
         if let [(it, route)] = routed {
             let message = &it.stored.message;
             if freed > 0
@@ -548,6 +578,7 @@ impl Model {
                     owner: Some(outgoing.owner.clone()),
                     was_due: None,
                     is_waiting,
+                    redriven: None,
                 });
             }
             return SendOutcome::Scheduled(stored.message.due);

@@ -147,7 +147,7 @@ impl Catalog {
         Ok(self.destinations.get(key).offset_of(index, id, 0)?.is_some())
     }
 
-    /// The job `id` of `queue`, if it is delayed or waits for others.
+    /// The job `id` of `queue`, if it is delayed, or waits for others or for its turn.
     pub(crate) fn scheduled_job(
         &self,
         index: &Index,
@@ -156,9 +156,9 @@ impl Catalog {
     ) -> io::Result<Option<FoundJob>> {
         let row = [queue.log_id().0, id.0];
         let Some(due) = index.due.get(row)? else { return Ok(None) };
-        let info = match index.jobs.nodes.get(row)?.and_then(|node| node.waiting()) {
-            Some(_) => JobInfo::new(id, JobState::Waiting),
-            None => JobInfo { due: Some(due.0.to_utc(self.stamp())), ..JobInfo::new(id, JobState::Delayed) },
+        let info = match index.is_waiting(row)? {
+            true => JobInfo::new(id, JobState::Waiting),
+            false => JobInfo { due: Some(due.0.to_utc(self.stamp())), ..JobInfo::new(id, JobState::Delayed) },
         };
         Ok(Some(FoundJob { info, place: Place::Scheduled(Located::new(0, Span::single(id))) }))
     }

@@ -83,6 +83,11 @@ impl Catalog {
         queue.results.bytes >= self.result_limit(queue)
     }
 
+    /// Whether a queue's results have reached their limit, and it does not make room by itself.
+    pub(crate) fn is_stopped_by_results(&self, queue: &Queue) -> bool {
+        self.has_full_results(queue) && !queue.settings.drop_oldest_results
+    }
+
     /// The limit on a queue's results, and separately on their details, in bytes.
     pub(crate) fn result_limit(&self, queue: &Queue) -> u64 {
         queue.settings.max_result_bytes.unwrap_or(self.quotas.inbox_bytes).max(1)
