@@ -10,10 +10,10 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::serve::reload::{Configuration, Reloader, Values};
 use crate::commands::{
-    amqp, auth, backup, bench, binding, cert, chat, clients, cluster, config, consume, context, cursor, delayed, demo,
-    deregister, exchange, export, generate, health, inbox, init, job, login, mqtt, namespace, object_store, prepare,
-    quarantine, queue, quota, register, release, replay, request, restore, resume, role, schedule, send, serve, server,
-    status, token, top, topic, usage, user, work,
+    amqp, app, auth, backup, bench, binding, cert, chat, clients, cluster, config, consume, context, cursor, delayed,
+    demo, deregister, exchange, export, generate, health, inbox, init, job, login, mqtt, namespace, object_store,
+    prepare, quarantine, queue, quota, register, release, replay, request, restore, resume, role, schedule, send,
+    serve, server, status, token, top, topic, usage, user, work,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging, output};
@@ -87,6 +87,7 @@ pub enum Command {
     Login(login::Login),
     Logout(login::Logout),
     Auth(auth::Auth),
+    App(app::App),
     User(user::User),
     Role(role::Role),
     Token(token::Token),
@@ -260,6 +261,7 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Login(login) => login.run(flags).await,
         Command::Logout(logout) => logout.run(flags).await,
         Command::Auth(auth) => auth.run(flags).await,
+        Command::App(app) => app.run(&connection()?).await,
         Command::User(user) => user.run(&connection()?).await,
         Command::Role(role) => role.run(&connection()?).await,
         Command::Token(token) => token.run(&connection()?).await,

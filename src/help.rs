@@ -58,7 +58,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "object-store",
         ],
     ),
-    ("Users and access", &["login", "logout", "context", "auth", "user", "role", "token", "namespace"]),
+    ("Users and access", &["login", "logout", "context", "auth", "app", "user", "role", "token", "namespace"]),
     ("Other", &["demo", "bench", "completions", "man"]),
 ];
 

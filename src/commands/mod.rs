@@ -2,6 +2,7 @@
 
 pub mod amqp;
 mod amqp_import;
+pub mod app;
 pub mod auth;
 pub mod backup;
 pub mod bench;

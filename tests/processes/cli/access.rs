@@ -137,6 +137,31 @@ fn login_stores_a_token_and_logout_revokes_it() {
 }
 
 #[test]
+fn app_create_makes_a_producer_and_a_worker_and_can_be_repeated() {
+    let cluster = SecureCluster::start(1, "");
+    let dir = tempfile::tempdir().unwrap();
+    let create = |options: &str| run(cluster.command(&format!("app create shop {options} --dir")).arg(dir.path()));
+    let token = |user: &str| fs::read_to_string(dir.path().join(format!("shop-{user}.token"))).unwrap();
+    assert!(create("--queue billing").ok().contains("queue billing: created"));
+    let [producer, worker] = ["producer", "worker"].map(token);
+    assert_eq!(fs::metadata(dir.path().join("shop-worker.token")).unwrap().permissions().mode() & 0o777, 0o600);
+    let cli = |token: &str, line: &str| run_with(&cluster, token.trim_end(), line);
+
+    cli(&producer, "queue send billing one").ok();
+    cli(&producer, "work billing --count 1 -- cat").fails(12, "consume queue:billing");
+    cli(&worker, "work billing --count 1 -- cat").ok();
+    cli(&producer, "auth can-i send queue:search").fails(12, "send queue:search");
+
+    create("--queue search --outbox").ok();
+    assert_eq!((token("producer"), token("worker")), (producer.clone(), worker));
+    for permission in ["send queue:billing", "send queue:search", "publish topic:outbox.records"] {
+        cli(&producer, &format!("auth can-i {permission}")).ok();
+    }
+    assert!(cluster.run("topic show outbox.records").ok().contains("7d"));
+    cluster.run("app create a/b").fails(2, "must not contain a slash");
+}
+
+#[test]
 fn commands_need_only_their_own_permissions() {
     let cluster = SecureCluster::start(1, "");
     for line in ["queue create jobs", "queue create results", "topic retain news", "send --topic news hello"] {
