@@ -163,6 +163,27 @@ unpack_debian_packages() {
     touch "$cache/root/$*.done"
 }
 
+# need_postgresql [pgbouncer]: puts the programs of Debian's PostgreSQL on PATH, and those of the further package.
+need_postgresql() {
+    command -v apt-get >/dev/null || fail "this test needs apt-get to fetch PostgreSQL"
+    # A fresh machine has no package lists.
+    [[ $(apt-cache depends postgresql 2>/dev/null) == *Depends:* ]] || install_debian_packages
+    local server programs libraries
+    server=$(apt-cache depends postgresql | awk '$1 == "Depends:" && $2 ~ /^postgresql-[0-9]/ { print $2 }')
+    unpack_debian_packages "$server" "$@"
+    # PostgreSQL does not run as root, and another user may not be able to read the target directory.
+    cp -r "$cache/root/usr" "$work/postgresql"
+    chmod a+x "$work"
+    # Without this file it does not compile queries, and needs no LLVM.
+    rm -f "$work"/postgresql/lib/postgresql/*/lib/llvmjit.so
+    programs=("$work/postgresql/lib/postgresql/${server#postgresql-}/bin" "$work/postgresql/sbin")
+    PATH=${programs[0]}:${programs[1]}:$PATH
+    if [ ! -e /usr/share/zoneinfo/UTC ] || [[ $(lock apt && ldd $(command -v initdb postgres "$@")) == *"not found"* ]]; then
+        libraries=$(apt-cache depends --important "$server" "$@" | awk '$1 == "Depends:" && $2 ~ /^lib/ && $2 !~ /llvm/ { print $2 }')
+        install_debian_packages --no-upgrade tzdata $libraries
+    fi
+}
+
 # need_proxy haproxy|nginx|caddy: installs a proxy for `start_proxy`.
 need_proxy() {
     case $1 in

@@ -12,8 +12,8 @@ export MYPY_CACHE_DIR=$cache/mypy RUFF_NO_CACHE=true
 cd clients/python
 
 cargo fmt --check
-sources=(. ../../.ci/runner ../../tests/harness ../../examples/{python,applications} ../../tests/interop/{workers,applications})
-sources+=(../../tests/applications/{fleet,wagtail} ../../benches/common.py ../../benches/*/)
+sources=(. ../../.ci/runner ../../tests/harness ../../examples/{python,applications} ../../tests/interop/{workers,outbox,applications})
+sources+=(../../tests/applications/{fleet,wagtail} ../../tests/upgrade/clients ../../benches/common.py ../../benches/*/)
 ruff check --quiet --config pyproject.toml "${sources[@]}"
 ruff format --quiet --check --config pyproject.toml "${sources[@]}"
 

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -28,7 +29,7 @@ from restante._outbox import relay
 from restante.django import RestanteBackend, prepare, step, with_options
 from restante.django._api import TaskResult, TaskResultDoesNotExist, signals, task_backends
 from restante.pytest_plugin import Server
-from restante.tasks import TaskRun
+from restante.tasks import Call, Flow, TaskRun
 
 settings.configure(**{name: value for name, value in vars(project_settings).items() if name.isupper()})
 django.setup()
@@ -44,6 +45,7 @@ from django_project.tasks import (  # noqa: E402
     flaky,
     hopeless,
     note,
+    poll,
     until_interrupted,
 )
 
@@ -308,6 +310,42 @@ def drained() -> list[object]:
     return [job.json()["value"] for job in backend().tasks.client.queue("default").peek()]
 
 
+@pytest.mark.parametrize("has_outbox", [False, True])
+def test_tenants_do_not_share_keys(request: pytest.FixtureRequest, has_outbox: bool) -> None:
+    """The tenant of a call counts, and not that of its transaction's commit."""
+    tenant: ContextVar[str] = ContextVar("tenant", default="none")
+    if has_outbox:
+        request.getfixturevalue("outbox")
+    with options(OUTBOX=has_outbox):
+        tasks = backend().tasks
+        tasks.key_scope(lambda: tenant.get())
+        tasks.before_enqueue(lambda call, headers: headers.update(tenant=tenant.get()))
+        ids = set()
+        with transaction.atomic():
+            for each in ["north", "south", "north"]:
+                entered = tenant.set(each)
+                with_options(note, unique="until_started").enqueue("unique")
+                prepare(with_options(note, unique="until_started"), "prepared").enqueue()
+                ids.add(with_options(note, idempotency_key="once").enqueue("keyed").id)
+                tenant.reset(entered)
+        if has_outbox:
+            drained()
+        jobs = [(job.json()["value"], job.headers["tenant"]) for job in tasks.client.queue("default").peek()]
+    assert sorted(jobs) == [(kind, each) for kind in ["keyed", "prepared", "unique"] for each in ["north", "south"]]
+    assert len(ids) == 2
+
+
+def test_own_queue_only_for_a_project(work: Callable[[], None]) -> None:
+    with options(OWN_QUEUE_ONLY=True):
+        with pytest.raises(restante.InvalidArgumentError, match="own_queue_only"):
+            note.using(queue_name="mail").enqueue("routed")
+        mail = backend().tasks.queue("mail")
+        job = mail.job(mail.send('{"value": "forged"}', headers={"task": note.module_path}).id)
+        work()
+        eventually(lambda: "only in its own queue" in (job.info().error or ""))
+    assert calls == []
+
+
 @pytest.mark.usefixtures("outbox")
 def test_outbox_sends_only_committed_tasks() -> None:
     for alias in ["default", "other"]:
@@ -368,7 +406,7 @@ def test_retries(work: Callable[[], None], events: list[tuple[str, str]], failur
     assert events[1:] == [("started", "RUNNING")] * 3 + [("finished", status)]
 
 
-@pytest.mark.parametrize("how", ["permanent", "large", "set"])
+@pytest.mark.parametrize("how", ["permanent", "large", "set", "call"])
 def test_hopeless_task_runs_once(work: Callable[[], None], events: list[tuple[str, str]], how: str) -> None:
     result = hopeless.enqueue(how)
     work()
@@ -493,6 +531,27 @@ def test_results_of_merged_and_replaced_tasks_follow_the_job_that_runs(work: Cal
         assert [finished(result).return_value for result in replaced] == ["b", "b"]
         with pytest.raises(ValueError, match="unique_on': the task has no parameter 'c'"):
             with_options(add, unique_on="c").enqueue(1, 2)
+
+
+def test_unique_task_gets_its_own_next_run(work: Callable[[], None]) -> None:
+    poll.enqueue()
+    work()
+    eventually(lambda: calls == ["poll"] * 3)
+
+
+def test_step_waits_for_a_returned_flow_of_django_tasks(work: Callable[[], None]) -> None:
+    with options():
+        tasks = backend().tasks
+
+        @tasks.task(name="spread")
+        def spread() -> Flow[list[Any]]:
+            members: list[Call[Any]] = [prepare(note, 1), prepare(note, 2)]
+            flow: Flow[list[Any]] = tasks.group(members)
+            return flow
+
+        handle = spread.prepare().then(step(note)).enqueue()
+        work()
+        assert (handle.result(), calls) == ([1, 2], [1, 2, [1, 2]])
 
 
 def test_tasks_in_a_flow(work: Callable[[], None]) -> None:

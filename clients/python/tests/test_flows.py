@@ -1,8 +1,11 @@
 """Chains, groups and chords. In strict mode, mypy reports each `type: ignore` here that it does not need."""
 
 import asyncio
+import json
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from decimal import Decimal
+from pathlib import Path
 from typing import Any, assert_type
 
 import pytest
@@ -13,7 +16,9 @@ from restante import Client, JobFailedError, Tasks
 from restante._sync import flow_sending
 from restante._sync.flow_reading import FlowReader
 from restante.tasks import Flow, Results, Step, current_job
-from restante.testing import FakeJob
+from restante.tasks._flow_plan import FlowPlan, Node
+
+VECTORS = json.loads((Path(__file__).parents[3] / "tests/vectors/tasks.json").read_text())["flows"]
 
 
 def add(a: int, b: int = 1) -> int:
@@ -94,6 +99,8 @@ def test_steps_must_fit(idle: App) -> None:
         one.then(idle.add.options(unique="until_ended").step()).enqueue()
     with pytest.raises(ValueError, match="QUEUE:ID"):
         tasks.flow("7")
+    with pytest.raises(TypeError, match='"QUEUE:ID" string'):
+        tasks.flow(7)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("key", [None, "key"])
@@ -172,23 +179,102 @@ def test_cancel_releases_nothing(idle: App, monkeypatch: pytest.MonkeyPatch) -> 
         handle.result()
 
 
-def test_partly_sent_flow_times_out_or_is_resumed(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
-    chord = app.tasks.chord(map(app.add.prepare, range(5)), app.echo.step())
+@pytest.mark.parametrize("vector", VECTORS, ids=lambda vector: vector["name"])
+@pytest.mark.parametrize("key", [None, "key"])
+def test_flow_vectors(client: Client, name: str, vector: dict[str, Any], key: str | None) -> None:
+    tasks = Tasks(client)
+    keys: dict[str, object] = {}
+    tasks.before_enqueue(lambda call, headers: keys.update({call.task.name: call.idempotency_key}))
+
+    def returns_flow(value: Any) -> Flow[Any]:
+        raise NotImplementedError
+
+    def part(stage: dict[str, Any]) -> Any:
+        if "group" in stage:
+            return tasks.group(map(chain, stage["group"]), queue=name)
+        task = tasks.declare(stage["task"], queue=name, signature=returns_flow if stage.get("returns_flow") else echo)
+        return task.step() if stage.get("receives") else task.prepare(1)
+
+    def chain(stages: list[dict[str, Any]]) -> Any:
+        return chain(stages[:-1]).then(part(stages[-1])) if stages[1:] else part(stages[0])
+
+    chain(vector["flow"]).enqueue(on_failure=vector.get("on_failure"), idempotency_key=key)
+    queue = client.queue(name)
+
+    def stored() -> list[dict[str, object]]:
+        jobs = {job.id: job for job in queue.jobs()}
+        ids = sorted(jobs)
+        described = [
+            {
+                "task": job.task,
+                "payload": job.arguments.decode(),
+                "barrier": job.wait and job.wait.is_barrier,
+                "dependencies": [ids.index(it.id) for it in queue.job(job.id).dependencies()],
+                "on_failure": job.wait and job.wait.on_failure != "wait" and job.wait.on_failure,
+            }
+            for job in map(jobs.__getitem__, ids)
+        ]
+        return [{name: value for name, value in job.items() if value} for job in described]
+
+    assert stored() == vector["jobs"]
+    assert keys == {task: key and f"key/{number}" for task, number in vector["key_numbers"]["python"].items()}
+
+
+def die_after(monkeypatch: pytest.MonkeyPatch, jobs: int) -> None:
+    """Lets a flow store only this many of its jobs."""
     send = flow_sending._send_round
 
-    def die_halfway(producer: Any, nodes: Any) -> None:
-        send(producer, nodes[:2])
-        if len(nodes) > 2:
+    def send_some(producer: Any, nodes: Any) -> None:
+        nonlocal jobs
+        send(producer, nodes[:jobs])
+        jobs -= len(nodes)
+        if jobs < 0:
             raise SystemExit
 
+    monkeypatch.setattr(flow_sending, "_send_round", send_some)
+
+
+@pytest.mark.parametrize("shape", range(4))
+def test_nothing_starts_before_the_last_send(idle: App, monkeypatch: pytest.MonkeyPatch, shape: int) -> None:
+    group = idle.tasks.group
+    one = idle.echo.prepare(1)
+    same = idle.echo.step()
+    flows: list[tuple[Flow[Any], object]] = [
+        (one.then(same).then(same), 1),
+        (one.then(group([same, same])), [1, 1]),
+        (group([one, one.then(same), group([]).then(same)]).then(same), [1, 1, []]),
+        (one.then(same).then(group([same])).then(same).then(group([same])), [[1]]),
+    ]
+    flow, expected = flows[shape]
+    for jobs in range(sum(map(len, FlowPlan(flow._stages, {}).rounds))):
+        with monkeypatch.context() as patch:
+            die_after(patch, jobs)
+            pytest.raises(SystemExit, flow.enqueue, idempotency_key="key")
+        assert not list(idle.queue.jobs(state="ready"))
+    with idle.tasks.background_worker():
+        handle = flow.enqueue(idempotency_key="key")
+        assert handle.result() == expected
+    assert handle.progress().acked == len(list(idle.queue.jobs(task="echo")))
+
+
+def test_partly_sent_flow_times_out_without_running(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    chord = app.tasks.chord(map(app.add.prepare, range(5)), app.echo.step())
     with monkeypatch.context() as patch:
-        patch.setattr(flow_sending, "_send_round", die_halfway)
-        pytest.raises(SystemExit, chord.enqueue, idempotency_key="key")
-    assert chord.enqueue(idempotency_key="key").result() == [1, 2, 3, 4, 5]
-    assert app.adding.info().stats.counters.received == 5
-    monkeypatch.setattr(flow_sending, "_send_round", lambda producer, nodes: send(producer, nodes[:2]))
-    with pytest.raises(JobFailedError, match="of its 5 dependencies were sent"):
-        chord.enqueue(expect_timeout=0.1).result()
+        die_after(patch, 7)
+        pytest.raises(SystemExit, chord.enqueue, expect_timeout=2, idempotency_key="key")
+    eventually(lambda: app.adding.info().dead_letters == 5)
+    with pytest.raises(JobFailedError, match="not sent completely within its expect_timeout"):
+        chord.enqueue(expect_timeout=2, idempotency_key="key").result()
+    assert app.adding.info().stats.counters.acked == 0
+
+
+def test_rejected_flow_is_cancelled(idle: App) -> None:
+    idle.tasks.queue(idle.adding.name, max_messages=2)
+    flow = idle.echo.prepare(1).then(idle.tasks.group([idle.add.step()] * 3)).then(idle.collect.step())
+    for rejected in flow, idle.tasks.chord(map(idle.add.prepare, range(3)), idle.collect.step()):
+        pytest.raises(restante.LimitExceededError, rejected.enqueue, on_failure="run")
+        assert {job.state for job in idle.queue.jobs()} == {"cancelled"}
+        assert not list(idle.adding.jobs())
 
 
 def test_resuming_never_reorders_results(idle: App) -> None:
@@ -199,25 +285,42 @@ def test_resuming_never_reorders_results(idle: App) -> None:
     blocker.cancel()
     with pytest.raises(restante.RejectedError, match="new idempotency key"):
         chord.enqueue(idempotency_key="key")
-    assert [job.wait and job.wait.sent for job in idle.queue.jobs(task="total")] == [2]
+    assert [job.state for queue in (idle.queue, idle.adding) for job in queue.jobs()] == ["waiting"] * 5
 
 
-def test_step_waits_for_the_flow_that_its_dependency_has_returned(idle: App) -> None:
-    @idle.tasks.task(queue=idle.queue.name)
-    async def spread(count: int) -> Flow[list[int]]:
-        return idle.tasks.group(map(idle.add.prepare, range(count)), queue=current_job().queue)
+@pytest.mark.parametrize("jobs", [0, 3, 5])
+def test_flow_that_has_no_gate_is_resumed(app: App, monkeypatch: pytest.MonkeyPatch, jobs: int) -> None:
+    """Release 0.3 sends such flows. `tests/upgrade/clients` has the same with its packages."""
+    chord = app.tasks.chord(map(app.add.prepare, range(4)), app.echo.step())
+    with monkeypatch.context() as patch, suppress(SystemExit):
+        patch.setattr(FlowPlan, "_add_gate", lambda _: None)
+        patch.setattr(Node, "message", Node.former_message)
+        die_after(patch, jobs)
+        chord.enqueue(idempotency_key="key")
+    assert chord.enqueue(idempotency_key="key").result() == [1, 2, 3, 4]
+    assert app.adding.info().stats.counters.received == 4
 
-    with idle.tasks.background_worker([idle.queue.name]):
-        handle = spread.prepare(3).then(idle.total.step()).enqueue()
-        later = spread.prepare(1).then(idle.echo.prepare("later")).enqueue()
-        eventually(lambda: idle.total.handle(handle.last.id).info().state == "retrying")
-        eventually(lambda: idle.echo.handle(later.last.id).info().state == "retrying")
-        with idle.tasks.background_worker([idle.adding.name]):
-            assert (handle.result(), later.result(), spread.enqueue(2).result()) == (6, "later", [1, 2])
-    assert idle.total.handle(handle.last.id).info().attempts == 0
-    flow = idle.tasks.group([idle.add.prepare(1)])
-    job = FakeJob()._inner
-    assert flow._enqueue_after(job) == flow._enqueue_after(job)
+
+@pytest.mark.parametrize("on_failure", ["wait", "fail"])
+def test_gate_is_invisible_and_costs_no_read_per_member(
+    idle: App, monkeypatch: pytest.MonkeyPatch, on_failure: restante.OnFailure
+) -> None:
+    look = idle.tasks.task(name="look", queue=idle.queue.name)(lambda: len(list(current_job().dependencies())))
+    members = [look.prepare()] * 20
+    flat = idle.tasks.group(members).enqueue(on_failure=on_failure)
+    deep = idle.tasks.group([*members, look.prepare().then(look.prepare())]).enqueue(on_failure=on_failure)
+    with idle.tasks.background_worker():
+        assert (flat.result(), deep.result()) == ([0] * 20, [0] * 20 + [1])
+    assert deep.progress().states == {"acked": 22}
+    request = FlowReader._request
+    reads = []
+
+    def count(reader: FlowReader, name: str, *arguments: Any) -> object:
+        reads.extend(arguments[0])
+        return request(reader, name, *arguments)
+
+    monkeypatch.setattr(FlowReader, "_request", count)
+    assert (flat.progress().states, len(reads)) == ({"acked": 20}, 2)
 
 
 def test_task_needs_a_return_annotation_to_continue(idle: App) -> None:

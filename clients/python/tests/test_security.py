@@ -1,11 +1,12 @@
 """TLS, credentials, and the management of users and namespaces."""
 
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from support import Cluster
+from support import Cluster, eventually
 
 import restante
 from restante import Client
@@ -19,11 +20,15 @@ def admin(secure_cluster: Cluster) -> Iterator[Client]:
 
 def test_wrong_tls_or_credentials_are_named(secure_cluster: Cluster) -> None:
     for tls in [False, True, restante.Tls(ca="missing.pem"), restante.Tls(secure_cluster.ca, server_name="other")]:
-        with pytest.raises(restante.TlsError):
+        with pytest.raises(restante.TlsError, match="RESTANTE_CA.* tls"):
             secure_cluster.connect(tls=tls).connect()
     for token in [None, "rst_" + "0" * 64]:
-        with pytest.raises(restante.AuthenticationError):
+        with pytest.raises(restante.AuthenticationError, match="RESTANTE_TOKEN.* token"):
             secure_cluster.connect(token=token).queues()
+        with pytest.raises(restante.AuthenticationError, match="RESTANTE_TOKEN.* token"):
+            secure_cluster.connect(token=token).queue("any").send("")
+    with pytest.raises(restante.AuthenticationError, match="user and password"):
+        secure_cluster.connect(token=None, user="alice", password="wrong").queues()
     with pytest.raises(ValueError, match="both a user and a password"):
         secure_cluster.connect(token=None, user="alice")
 
@@ -81,6 +86,37 @@ def test_environment_supplies_what_is_not_given(
         restante.connect()
 
 
+@pytest.mark.parametrize("content", [None, "\n"])
+def test_token_file_is_needed_at_first_and_retried_later(
+    secure_cluster: Cluster,
+    admin: Client,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    content: str | None,
+) -> None:
+    file = tmp_path / "token"
+    secret = admin.access.create_token("admin").secret
+    monkeypatch.setenv("RESTANTE_TOKEN_FILE", str(file))
+    file.write_text(secret)
+    assert admin.server
+    client = restante.connect(admin.server.address, tls=restante.Tls(secure_cluster.ca), timeout=60)
+    if content is None:
+        file.unlink()
+    else:
+        file.write_text(content)
+    for create in restante.connect, restante.Tasks:
+        with pytest.raises(restante.InvalidArgumentError, match=f"RESTANTE_TOKEN_FILE.*{file}"):
+            create()
+    restante.connect(token=secret)
+    with ThreadPoolExecutor() as pool:
+        connecting = pool.submit(client.connect)
+        eventually(lambda: "RESTANTE_TOKEN_FILE" in caplog.text)
+        file.write_text(secret)
+        with connecting.result():
+            assert client.access.identity().user == "admin"
+
+
 def test_permissions_and_revocation(secure_cluster: Cluster, admin: Client, name: str) -> None:
     access = admin.access
     expiry = datetime(2100, 1, 1, tzinfo=UTC)
@@ -123,6 +159,26 @@ def test_client_recovers_from_rejected_credentials(
             enqueue()
         token = admin.access.create_token(name)
         enqueue()
+
+
+def test_worker_names_the_permissions_that_it_lacks(
+    secure_cluster: Cluster, admin: Client, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    admin.access.create_role(name, f"consume queue:{name}.*")
+    admin.access.create_user(name, [name])
+    plain, tuned, missing = (f"{name}.{it}" for it in ("plain", "tuned", "missing"))
+    admin.queue(plain).create()
+    admin.queue(tuned).create()
+    with secure_cluster.connect(token=admin.access.create_token(name).secret) as client:
+        tasks = restante.Tasks(client)
+        tasks.queue(tuned, max_attempts=9)
+        tasks.task(name="elsewhere", queue=missing)(lambda: None)
+        tasks.task(name="tuned", queue=tuned)(lambda: None)
+        tasks.schedule(name, tasks.task(name="plain", queue=plain)(lambda: None), every=3600)
+        with tasks.background_worker([plain, tuned]):
+            warnings = [it.getMessage() for it in caplog.records if it.levelname == "WARNING"]
+    lacking = [f"manage queue:{tuned}", f"manage queue:{missing}", f"send queue:{plain}"]
+    assert len(warnings) == 3 and all(it in warning for it, warning in zip(lacking, warnings, strict=True)), warnings
 
 
 def test_users_and_roles(admin: Client, name: str) -> None:

@@ -74,7 +74,7 @@ def test_failure_of_a_django_task_arrives_once(cluster: Cluster, client: Client,
             INSTALLED_APPS=["django_project"], TASKS=dict(default=backend), DATABASES=dict(default=database)
         )
         sentry_sdk.init(integrations=[RestanteIntegration()], http_proxy="")
-        main(["restante.django.worker", "--queue={name}", "--max-jobs=1"])
+        main(["restante.django.worker", "--queue={name}", "--max-jobs=1", "--processes=0"])
     """
     Tasks(client).declare("django_project.tasks.hopeless", queue=name).enqueue(how="permanent")
     with cluster.python("-c", program) as worker:

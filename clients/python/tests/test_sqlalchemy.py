@@ -1,14 +1,16 @@
 """The outbox for SQLAlchemy, and the relay that Django shares.
 
-`tests/applications/wagtail/run` repeats these tests on PostgreSQL.
+`tests/interop/outbox.sh` repeats these tests on PostgreSQL.
 """
 
 import asyncio
 import os
 import subprocess
 import sys
+import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -17,7 +19,7 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
-from support import eventually
+from support import Cluster, eventually
 
 import restante
 from restante._outbox import relay, table
@@ -58,6 +60,13 @@ class Application:
         with self.engine.begin() as connection:
             connection.execute(self.outbox.table.update().values(retry_ms=0))
 
+    def send_and_keep_rows(self, outbox: Outbox) -> None:
+        """Acts like a relay that dies before it deletes."""
+        with pytest.MonkeyPatch.context() as patch, pytest.raises(SystemExit):
+            patch.setattr(table.Table, "settle", lambda *_: sys.exit())
+            outbox.flush()
+        self.expire_waits()
+
     def sent(self) -> list[Any]:
         return [job.json()["value"] for job in self.queue.peek()]
 
@@ -67,8 +76,13 @@ class Application:
 
 
 @pytest.fixture
-def app(tmp_path: Path, restante_client: restante.Client) -> Iterator[Application]:
-    app = Application(os.environ.get("TEST_POSTGRESQL", f"sqlite:///{tmp_path}/database?timeout=60"), restante_client)
+def url(tmp_path: Path) -> str:
+    return os.environ.get("TEST_POSTGRESQL", f"sqlite:///{tmp_path}/database?timeout=60")
+
+
+@pytest.fixture
+def app(url: str, restante_client: restante.Client) -> Iterator[Application]:
+    app = Application(url, restante_client)
     yield app
     relay.close_all()
     app.engine.dispose()
@@ -191,6 +205,10 @@ def test_wrong_arguments_are_named(app: Application) -> None:
         app.relaying(sa.create_engine("sqlite://"))
     with pytest.raises(TypeError, match="'call'"):
         app.commit(app.echo)  # type: ignore[arg-type]
+    with pytest.raises(TypeError, match="cannot hold a flow; enqueue a task that returns"):
+        app.commit(app.call(1).then(app.echo.step()))  # type: ignore[arg-type]
+    with pytest.raises(restante.InvalidArgumentError, match="'schemas'.*'missing'"):
+        app.outbox.recover(["missing"])
     with pytest.raises(TypeError, match="aenqueue"):
         app.outbox.enqueue(AsyncSession(), app.call(1))  # type: ignore[arg-type]
 
@@ -207,3 +225,89 @@ def test_unique_debounced_and_dependent_jobs(app: Application) -> None:
     with app.tasks.background_worker():
         results = [handle.result() for id in ids if (handle := app.outbox.handle(app.echo, id))]
     assert results == ["unique", "unique", "new", "new", "dependent"]
+
+
+def test_priority_key_and_group(app: Application) -> None:
+    app.commit(app.call(1, priority=2, key="k", group="g"))
+    app.outbox.flush()
+    assert [(job.priority, job.key, job.group) for job in app.queue.peek()] == [(2, "k", "g")]
+
+
+def test_delay_of_a_dependent_job_starts_when_it_stops_waiting(app: Application) -> None:
+    first = app.echo.options(delay=3600).enqueue("first")
+    app.commit(app.call("dependent", depends_on=[first], on_failure="run", delay=7200))
+    with app.engine.connect() as connection:
+        entry = table.Entry.model_validate_json(connection.scalars(sa.select(app.outbox.table.c.entry)).one())
+    assert (entry.options["delay"], entry.deliver_at, app.outbox.flush()) == (7200, None, 1)
+    first.cancel()
+    eventually(lambda: app.tasks.client.delayed())
+
+
+def test_rows_keep_the_scope_and_the_headers_of_their_caller(app: Application) -> None:
+    tenant = None
+    app.tasks.key_scope(lambda: tenant)
+    app.tasks.before_enqueue(lambda _, headers: headers.update(request=uuid.uuid4().hex))
+    ids = []
+    for tenant in ["a", "b", "a"]:
+        ids += app.commit(app.call(tenant, unique="until_started", unique_key="k"))
+        ids += app.commit(app.call(tenant.upper(), idempotency_key="k"))
+    tenant = None
+    app.commit(app.call(1.0, unique="until_started"))
+    assert (app.outbox.flush(), app.sent()) == (7, ["a", "A", "b", "B", 1.0])
+    jobs = [(handle := app.outbox.handle(app.echo, id)) and handle.id for id in ids]
+    assert all(jobs) and jobs[:2] == jobs[4:]
+    assert "former-unique-key" in list(app.queue.peek())[-1].headers
+
+
+def test_relays_of_two_users_double_nothing(url: str) -> None:
+    with Cluster("a", secure=True) as cluster, cluster.connect() as admin, ExitStack() as stack:
+        app = Application(url, admin)
+        stack.callback(app.engine.dispose)
+        outboxes = []
+        for user in ["web", "worker"]:
+            admin.access.create_user(user, "app")
+            client = stack.enter_context(cluster.connect(token=admin.access.create_token(user).secret))
+            outboxes.append(Outbox(restante.Tasks(client), app.engine, sa.MetaData(), relay=False))
+        web, worker = outboxes
+        own = app.call(3, idempotency_key="own")
+        ids = app.commit(app.call(1), app.call(2, key="k"), own)
+        app.send_and_keep_rows(web)
+        ids += app.commit(own)
+        assert (worker.flush(), app.drained()) == (4, [1, 2, 3])
+        jobs = [job.id for job in app.queue.peek()]
+        assert [(handle := web.handle(app.echo, id)) and handle.id for id in ids] == [*jobs, jobs[2]]
+
+
+@pytest.mark.parametrize("levels", [(3, 3), (3, 4), (4, 4)], ids=str)
+def test_rows_of_both_releases_are_sent_once_through_an_upgrade(url: str, levels: tuple[int, int]) -> None:
+    with Cluster("a", arguments=[f"--max-feature-level={levels[0]}"]) as cluster, cluster.connect() as client:
+        app = Application(url, client)
+        ids = app.commit(app.call("old"))
+        # Release 0.3 wrote the same, but for this header.
+        entry = sa.func.replace(app.outbox.table.c.entry, ',["idempotency-scope","queue"]', "")
+        with app.engine.begin() as connection:
+            connection.execute(app.outbox.table.update().values(entry=entry))
+        ids += app.commit(app.call("new"))
+        app.send_and_keep_rows(app.outbox)
+        if levels[0] != levels[1]:
+            cluster["a"].arguments.clear()
+            cluster.restart("a")
+            eventually(lambda: client.admin.status().feature_level == levels[1])
+        assert (app.outbox.flush(), app.drained()) == (2, ["old", "new"])
+        # A relay adds nothing, so one of release 0.3 makes the same messages.
+        assert ["idempotency-scope" in job.headers for job in app.queue.peek()] == [False, True]
+        assert all(app.outbox.handle(app.echo, id) for id in ids)
+        app.engine.dispose()
+
+
+def test_schema_translate_map_of_sqlite(tmp_path: Path, restante_client: restante.Client) -> None:
+    app = Application(f"sqlite:///{tmp_path}/main", restante_client)
+    app.engine.dispose()
+    sa.event.listen(app.engine, "connect", lambda it, _: it.execute(f"ATTACH '{tmp_path}/acme' AS acme"))
+    with app.engine.execution_options(schema_translate_map={None: "acme"}).begin() as connection:
+        app.outbox.table.create(connection)
+        connection.execute(app.outbox.table.insert(), table.new_row("0", app.call("stranded"), None))
+        app.outbox.enqueue(connection, app.call("new"))
+    assert (app.outbox.status().stranded, app.outbox.recover(["acme"])) == ({"acme": 1}, 1)
+    assert (app.outbox.flush(), app.sent()) == (2, ["new", "stranded"])
+    app.engine.dispose()

@@ -65,16 +65,17 @@ def test_signal_finishes_the_running_jobs_and_starts_no_more(
 
 @MODES
 @pytest.mark.parametrize("grace", ["100ms", "1h"])
-def test_end_of_grace_or_second_signal_gives_jobs_back(
+def test_end_of_grace_or_forced_stop_gives_jobs_back(
     start: Start, enqueue: Enqueue, gate: Path, mode: list[str], grace: str
 ) -> None:
     running = [enqueue(task, path=gate) for task in ("wait", "async_wait")]
     worker = start("--grace", grace, *mode)
     (pid,) = {int(worker.line()) for _ in running}
+
     worker.process.terminate()
     if grace == "1h":
         worker.await_error("got SIGTERM")
-        worker.process.terminate()
+        worker.process.send_signal(signal.SIGQUIT)
     worker.finish(status=1)
     eventually(lambda: all(handle.info().state != "in_flight" for handle in running))
     assert [(job.state, job.attempts) for job in (handle.info() for handle in running)] == [("ready", 0)] * 2
@@ -300,7 +301,10 @@ def test_reloading_survives_a_syntax_error(cluster: Cluster, enqueue: Enqueue, n
         (["worker_app:announce"], 2, "is a function, not a restante.Tasks"),
         (["worker_app", "--timeout", "soon"], 2, "--timeout: 'soon' is not a duration"),
         (["worker_app", "--max-memory", "500"], 2, "--max-memory: '500' is not a size"),
-        (["worker_app", "--weight", "typo=2"], 1, "does not serve queue typo"),
+        (["worker_app", "--grace=5min", "--weight", "typo=2"], 1, "--weight: the worker does not serve queue typo"),
+        (["worker_app", "--queue=default", "--weight", "default=1001"], 1, "argument --weight: "),
+        (["worker_app", "--health", "web"], 1, "--health: expected PORT or HOST:PORT"),
+        (["worker_app", "--health", "192.0.2.1:80"], 1, "--health: cannot listen"),
         (["broken"], 1, "No module named 'missing_dependency'"),
         (["rejected", "--processes", "0"], 1, "restante-worker: error: "),
         (["rejected", "--processes", "2"], 1, "before it was ready"),

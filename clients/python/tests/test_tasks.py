@@ -342,11 +342,13 @@ def test_result_follows_a_chain_whose_steps_wait_for_space(tasks: Tasks, name: s
 
 @pytest.mark.parametrize("headers_vary", [False, True])
 def test_repeated_step_of_a_chain_enqueues_its_successor_once(tasks: Tasks, name: str, headers_vary: bool) -> None:
-    call = tasks.task(queue=name)(add).prepare(1)
+    task = tasks.task(queue=name)(add)
     job = FakeJob()._inner
     results: list[bytes] = []
-    tasks.before_enqueue(lambda call, headers: headers.update(request=str(headers_vary and len(results))))
-    for _ in range(2):
+    # Only the headers of the call itself must stay the same.
+    tasks.before_enqueue(lambda call, headers: headers.update(request=str(len(results))))
+    for attempt in range(2):
+        call = task.options(headers={"given": str(headers_vary and attempt)}).prepare(1)
         results.append(call._enqueue_after(job))
     assert tasks.queue(name).info().stats.ready == 1
     assert (results[0] != results[1]) == headers_vary

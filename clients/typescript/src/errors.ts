@@ -165,7 +165,7 @@ const FULL = /_full$|^too_many|^(storage_quota|share_exceeded|quota_exceeded|bac
 const FENCED = /^(epoch_mismatch|fenced|cursor_taken|cursor_moved)$/;
 /** What a server of 0.2 says about a field that was added later. */
 const NEWER_FIELD =
-  /unknown field `(unique|debounce|wait|awaited_by|group_concurrency_limit|private_jobs|default_task)`/;
+  /unknown field `(unique|debounce|wait|awaited_by|group_concurrency_limit|private_jobs|default_task|unique_per_user|drop_oldest_results)`/;
 
 function classOf({ status, code, outcome }: Wire["Problem"]): typeof RestanteError {
   if (code === "no_reply") return NoReplyError;
@@ -187,6 +187,8 @@ const DETAILS: Record<string, string> = {
   not_retained: "the topic is not retained; call topic.retain() before publishing",
 };
 
+const CREDENTIAL_SETTINGS = "Check RESTANTE_TOKEN or RESTANTE_TOKEN_FILE, or the option token of connect";
+
 /** @param action What has failed, such as `sending to queue "jobs"`. */
 export function fromProblem(action: string, problem: Wire["Problem"]): RestanteError {
   const { code, detail } = problem;
@@ -194,7 +196,8 @@ export function fromProblem(action: string, problem: Wire["Problem"]): RestanteE
     const message = `${action}: the server does not support this; upgrade the cluster (${detail})`;
     return new UnsupportedError(message, { problem: camel(problem) });
   }
-  return new (classOf(problem))(`${action}: ${DETAILS[code] ?? detail}`, { problem: camel(problem) });
+  const advice = problem.status === 401 ? `. ${CREDENTIAL_SETTINGS}` : "";
+  return new (classOf(problem))(`${action}: ${DETAILS[code] ?? detail}${advice}`, { problem: camel(problem) });
 }
 
 export function invalid(message: string, cause?: unknown): InvalidArgumentError {

@@ -62,7 +62,7 @@ export type { Producer } from "./producer.js";
 export type { Queue, QueueInfo, QueueSettings, RedriveOptions, TaskStatistics } from "./queue.js";
 export type { Schedule, ScheduleDefinition, ScheduleInfo, ScheduleOptions } from "./schedule.js";
 export type { ConnectOptions, Logger, TlsOptions } from "./settings.js";
-export type { AroundHook, EnqueueHook, TaskHook, TaskRun } from "./tasks/hooks.js";
+export type { AroundHook, EnqueueHook, ScopeHook, TaskHook, TaskRun } from "./tasks/hooks.js";
 export type { Jsonified } from "./tasks/json.js";
 export type { TaskContext, TaskHandler, TaskOptions } from "./tasks/runner.js";
 export type { Schema } from "./tasks/schema.js";

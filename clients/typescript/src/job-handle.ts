@@ -28,7 +28,11 @@ type Decode<Result> = (result: Content, transport: Transport, options: WaitOptio
 /**
  * Follows a job by its id, from any process. Only a queue with a `resultTtlMs` remembers how a job has ended.
  *
- * Reading needs the permission to send to the queue or to consume it. Changing the job needs `manage`.
+ * Reading needs the permission to send to the queue or to consume it. Changing the job needs `manage`, but from feature
+ * level 4 its sender may cancel it.
+ *
+ * For a task that has returned a flow, `result`, `wait` and `cancel` of the task's handle act on that flow. `wait` then
+ * returns the flow's last job, which has not ended while it waits for a dead letter to be retried.
  */
 export class JobHandle<Result = Content> {
   /** Whether an earlier send with the same idempotency key, or an earlier attempt, had stored the job. */

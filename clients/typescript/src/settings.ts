@@ -30,6 +30,7 @@ export interface ConnectOptions {
    * An API token or a JWT. For one that expires, give a function. It is called before each request, so it should cache.
    *
    * Default: `RESTANTE_TOKEN`, or the content of the file `RESTANTE_TOKEN_FILE`, unless there is a client certificate.
+   * `connect` throws if that file is missing or empty.
    */
   token?: string | (() => string | Promise<string>) | undefined;
   /** The namespace to act in. Default: `RESTANTE_NAMESPACE`, or else that of the user. */
@@ -87,7 +88,8 @@ export function resolveSettings(options: ConnectOptions, platform: Platform): Se
   const servers = addresses.map((address) => parseAddress(address, tls !== undefined));
   const exposed = servers.find((url) => /^http:\/\/(?!(localhost|127(\.\d+){3}|\[::1\])([:/]|$))/.test(url));
   if (token && exposed && !(options.allowPlaintext ?? flag(platform, "RESTANTE_ALLOW_PLAINTEXT"))) {
-    throw invalid(`the token would be sent to ${exposed} without TLS; set tls or allowPlaintext`);
+    const advice = "tls or allowPlaintext, or the variable RESTANTE_CA, RESTANTE_TLS or RESTANTE_ALLOW_PLAINTEXT";
+    throw invalid(`the token would be sent to ${exposed} without TLS; set ${advice}`);
   }
   const extendsTimeout = options.timeoutMs === undefined;
   return { servers, token, namespace, tls: tls ?? {}, timeoutMs, extendsTimeout, connectTimeoutMs, logger };
@@ -96,14 +98,24 @@ export function resolveSettings(options: ConnectOptions, platform: Platform): Se
 /** Returns the token without the newline that a file usually ends in. */
 export function checkToken(token: unknown): string {
   if (typeof token === "string" && /^[!-~]+$/.test(token.trim())) return token.trim();
-  throw invalid("the token must be a non-empty string of ASCII characters without spaces");
+  throw invalid(
+    "the token must be a non-empty string of ASCII characters without spaces; check the option token, RESTANTE_TOKEN or RESTANTE_TOKEN_FILE",
+  );
 }
 
 function tokenFromEnvironment(platform: Platform): ConnectOptions["token"] {
   const token = platform.variable("RESTANTE_TOKEN");
   if (token === "") throw invalid("RESTANTE_TOKEN is empty; set it to a token, or unset it");
   if (token || !platform.variable("RESTANTE_TOKEN_FILE")) return token;
-  return () => platform.file("RESTANTE_TOKEN_FILE") ?? "";
+  const read = () => {
+    const content = platform.file("RESTANTE_TOKEN_FILE");
+    if (content?.trim()) return checkToken(content);
+    const path = platform.variable("RESTANTE_TOKEN_FILE");
+    throw invalid(`the file that RESTANTE_TOKEN_FILE names is empty; write a token to ${path}`);
+  };
+  // Only now is a missing file a mistake. Later, it may be in the middle of a rotation.
+  read();
+  return read;
 }
 
 function resolveTls(given: ConnectOptions["tls"], platform: Platform): TlsOptions | undefined {
@@ -113,7 +125,8 @@ function resolveTls(given: ConnectOptions["tls"], platform: Platform): TlsOption
   const ca = own.ca ?? platform.file("RESTANTE_CA");
   const cert = own.cert ?? platform.file("RESTANTE_CERT");
   const key = own.key ?? platform.file("RESTANTE_CERT_KEY");
-  if (!cert !== !key) throw invalid("a client certificate needs both tls.cert and tls.key");
+  if (!cert !== !key)
+    throw invalid("a client certificate needs both tls.cert and tls.key, or RESTANTE_CERT and RESTANTE_CERT_KEY");
   for (const [name, pem] of Object.entries({ ca, cert, key })) {
     if (typeof pem === "string" && !pem.includes("-----BEGIN")) {
       throw invalid(`tls.${name} is not in PEM; give the content of the file, not its path`);

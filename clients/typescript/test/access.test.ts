@@ -66,6 +66,37 @@ test("a worker keeps its lease when its JWT is replaced", async (t) => {
   await client.queue("jobs").send("after the first token has expired");
 });
 
+test("errors about credentials name the setting", async (t) => {
+  for (const token of [undefined, "wrong"]) {
+    const tasks = new Tasks(cluster.connect(t, { token }));
+    const message = /RESTANTE_TOKEN.* option token/;
+    await assert.rejects(tasks.task("task", () => {}).enqueue(), { name: "AuthenticationError", message });
+    await assert.rejects(tasks.worker().run(), { name: "AuthenticationError", message });
+  }
+  for (const tls of [false, true]) {
+    await assert.rejects(encrypted.connect(t, { tls }).queue("any").send(""), /RESTANTE_CA.* option tls/);
+    // A worker tries for the whole timeout, because its servers may be starting.
+    const tasks = new Tasks(encrypted.connect(t, { tls, timeoutMs: 500 }));
+    tasks.task("task", () => {});
+    await assert.rejects(tasks.worker().run(), /RESTANTE_CA.* option tls/);
+  }
+});
+
+test("a worker names the permissions that it lacks", async (t) => {
+  const admin = cluster.connect(t);
+  await cluster.api("POST", "/roles", { name: "lacking", permissions: ["consume queue:own.*"] });
+  await cluster.api("POST", "/users", { name: "lacking", roles: ["lacking"] });
+  await Promise.all(["own.plain", "own.tuned"].map((name) => admin.queue(name).declare()));
+  const client = cluster.connect(t, { token: (await admin.access.createToken({ user: "lacking" })).token });
+  const tasks = new Tasks(client, { queues: { "own.tuned": { maxAttempts: 9 } } });
+  const define = (queue: string) => tasks.task(queue, () => {}, { queue });
+  define("own.missing");
+  tasks.schedule("lacking", define("own.plain"), {}, { everyMs: 3_600_000 });
+  await tasks.worker({ queues: ["own.plain", "own.tuned"] }).start();
+  const lacking = client.warnings.map((warning) => warning.match(/\w+ queue:[\w.]*\w/)?.[0]).sort();
+  assert.deepEqual(lacking, ["manage queue:own.missing", "manage queue:own.tuned", "send queue:own.plain"]);
+});
+
 test("namespaces are apart", async (t) => {
   await cluster.api("POST", "/namespaces", { name: "other" });
   const client = cluster.connect(t, { namespace: "other" });
@@ -93,6 +124,26 @@ test("TLS and the token are taken from the environment, and an unknown CA is nam
     name: "UnavailableError",
     message: /certificate/,
   });
+});
+
+test("a token file is needed at first, and retried later", async () => {
+  const source = `import { rmSync, writeFileSync } from "node:fs";
+    import { connect } from "restante";
+    const file = process.env.RESTANTE_TOKEN_FILE;
+    const report = (error) => console.log(error.name, error.message);
+    for (const damage of [() => rmSync(file), () => writeFileSync(file, "\\n")]) {
+      writeFileSync(file, process.env.SECRET);
+      const [brief, patient] = [connect({ timeoutMs: 1000 }), connect({ timeoutMs: 60000 })];
+      damage();
+      try { connect(); } catch (error) { report(error); }
+      const waiting = patient.queues();
+      await brief.queues().catch(report);
+      writeFileSync(file, process.env.SECRET);
+      await waiting;
+    }`;
+  const env = { RESTANTE_TOKEN_FILE: join(cluster.folder, "token"), SECRET: cluster.token ?? "" };
+  const { stdout } = await cluster.script(source, env);
+  assert.match(stdout, /^(InvalidArgumentError .*RESTANTE_TOKEN_FILE.*\nUnavailableError .*\n){2}$/);
 });
 
 test("a worker does not wait for servers whose CA is unknown", async (t) => {

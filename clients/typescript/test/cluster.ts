@@ -34,9 +34,9 @@ export function setTimeoutMs(client: Client, timeoutMs: number): void {
 export const range = (count: number) => Array.from({ length: count }, (_, index) => index);
 
 export class Cluster extends Servers {
-  /** Starts three servers, which run until the end of the test file. */
-  static start(flags: (cluster: Cluster, name: string) => string[] | Promise<string[]> = () => []) {
-    const cluster = new Cluster();
+  /** Starts servers, by default three, which run until the end of the test file. */
+  static start(flags: (cluster: Cluster, name: string) => string[] | Promise<string[]> = () => [], names?: string[]) {
+    const cluster = new Cluster(names && { names });
     after(() => cluster.close());
     return cluster.start((name) => flags(cluster, name));
   }

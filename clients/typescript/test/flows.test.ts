@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { type TestContext, test } from "node:test";
 import {
   chain,
   chord,
   DeadLetter,
+  type FailurePolicy,
   type Flow,
   FlowIncompleteError,
   group,
@@ -12,7 +14,7 @@ import {
   Tasks,
 } from "restante";
 import { z } from "zod";
-import { Cluster, collect, range, until } from "./cluster.js";
+import { Cluster, collect, range } from "./cluster.js";
 import { FaultyProxy } from "./proxy.js";
 
 const cluster = await Cluster.start();
@@ -98,7 +100,7 @@ test("the compiler and enqueue reject steps that do not fit", async (t) => {
   await assert.rejects(tasks.enqueue(chain(picky.call(), one)), /task "picky" are not valid/);
   await assert.rejects(tasks.enqueue(chain(add.call({ a: 1 }, { priority: 9 }), one)), /priority/);
   await assert.rejects(client.queue(add.queue).info(), { code: "no_such_queue" });
-  assert.throws(() => tasks.flow("7"), /QUEUE:JOB/);
+  for (const wrong of ["7", 7, null, {}]) assert.throws(() => tasks.flow(wrong as string), /QUEUE:JOB/);
 });
 
 test("a group of several batches and pages keeps its order although responses are lost", async (t) => {
@@ -155,8 +157,10 @@ test("a flow that was sent in part can be completed, but not out of order", asyn
   const error = await whole().catch((error) => error);
   assert.ok(error instanceof FlowIncompleteError);
   await assert.rejects(tasks.enqueue(mixed, { idempotencyKey: "gap" }), /not sent completely.*full/);
-  const abandoned = await tasks.enqueue(mixed, { expectTimeoutMs: 1 }).catch((error) => error.flow);
-  await assert.rejects(abandoned.result(), /dependencies were sent before its timeout/);
+  const late = () => tasks.enqueue(mixed, { idempotencyKey: "late", expectTimeoutMs: 1000 });
+  const abandoned = await late().catch((error) => error.flow);
+  await assert.rejects(abandoned.result(), /were sent before its timeout|not sent completely within/);
+  assert.deepEqual(await collect(client.queue(add.queue).jobs({ state: ["ready"] })), []);
 
   await client.queue(add.queue).update({ maxMessages: null });
   await start();
@@ -167,26 +171,99 @@ test("a flow that was sent in part can be completed, but not out of order", asyn
   await assert.rejects(tasks.enqueue(mixed, { idempotencyKey: "gap" }), /out of order/);
 });
 
-test("a step waits for the flow that the one before has returned, without spending an attempt", async (t) => {
-  const { client, tasks, add, sum, ran, start, run, numbers } = application(t, { paused: true });
-  const expand = tasks.task("expand", () => tasks.enqueue(group(numbers(4))), { queue: sum.queue, returnsFlow: true });
-  const outcomes: unknown[] = [];
-  tasks.afterTask(({ outcome }) => outcomes.push(outcome));
-  await start();
-  const count = tasks.task("count", () => ran.length, { queue: sum.queue });
-  const cancelled = await tasks.enqueue(chord([group([expand.call()])], count.call()));
-  await until(() => outcomes.includes("postponed"));
-  await cancelled.cancel();
-  await cancelled.job.wait();
-  assert.deepEqual(await cancelled.progress(), { state: "cancelled", total: 6, acked: 1, running: 0, failed: 5 });
-
-  outcomes.length = 0;
-  const result = run(chain(expand.call(), sum.receive("all")));
-  await until(() => outcomes.includes("postponed"));
-  await client.queue(add.queue).resume();
-  assert.equal(await result, 6);
-  assert.ok(!outcomes.includes("failed"));
+test("a rejected flow without a key is cancelled, and starts nothing", async (t) => {
+  const { client, tasks, add, echo, list, numbers } = application(t, { maxMessages: 2 });
+  const members = group(numbers(3));
+  for (const flow of [
+    chain(members, list.stream("all")),
+    chain(echo.call({ value: 1 }), members, list.stream("all")),
+  ]) {
+    await assert.rejects(tasks.enqueue(flow, { onFailure: "run" }), FlowIncompleteError);
+    const jobs = await Promise.all([add, list].map(({ queue }) => collect(client.queue(queue).jobs())));
+    assert.deepEqual(new Set(jobs.flat().map((job) => job.state)), new Set(["cancelled"]));
+  }
 });
+
+test("a flow that release 0.3 has begun is completed without doubling it", async (t) => {
+  const { client, tasks, add, sum, ran, start, numbers } = application(t);
+  await Promise.all([add, sum].map(({ queue }) => client.queue(queue).declare({ resultTtlMs: 3_600_000 })));
+  const send = (task: { name: string; queue: string }, payload: string, options: object) =>
+    client
+      .queue(task.queue)
+      .send(payload, { headers: { task: task.name }, contentType: "application/json", ...options });
+  const { id } = await send(sum, '[{},{"input":"results","into":"all"}]', { idempotencyKey: "old/3", expects: 4 });
+  await send(add, '{"a":0}', { idempotencyKey: "old/0", awaitedBy: { queue: sum.queue, id } });
+  await start();
+  const flow = await tasks.enqueue(chord(numbers(3), sum.receive("all")), { idempotencyKey: "old" });
+  assert.deepEqual([flow.job.id, await flow.result(), ran.sort()], [id, 3, [0, 1, 2]]);
+});
+
+test("the gate of a flow is invisible, and costs no read for each member", async (t) => {
+  const proxy = await FaultyProxy.start(t, cluster.servers[0] as string);
+  const { tasks, sum, start } = application(t, {}, [proxy.url]);
+  const look = tasks.task("look", async (_, { job }) => (await collect(job.dependencies())).length, {
+    queue: sum.queue,
+  });
+  await start();
+  const members = range(20).map(() => look.call());
+  for (const onFailure of ["wait", "fail"] as const) {
+    const flat = await tasks.enqueue(group(members), { onFailure });
+    const deep = await tasks.enqueue(group([...members, chain(look.call(), look.call())]), { onFailure });
+    assert.deepEqual([...new Set(await flat.result()), ...new Set(await deep.result())], [0, 0, 1]);
+    assert.equal((await deep.progress()).acked, 22);
+    let reads = 0;
+    proxy.loses = (request) => /dependencies/.test(request) && ++reads < 0;
+    assert.deepEqual([(await flat.progress()).total, reads], [20, 3]);
+  }
+});
+
+type Stage = { group: Stage[][] } | { task: string; receives?: boolean; returns_flow?: boolean };
+interface Vector {
+  name: string;
+  on_failure?: FailurePolicy;
+  flow: Stage[];
+  jobs: object[];
+  key_numbers: { typescript: Record<string, number> };
+}
+const file = new URL("../../../tests/vectors/tasks.json", import.meta.url);
+
+for (const vector of JSON.parse(readFileSync(file, "utf8")).flows as Vector[]) {
+  test(`flow vector: ${vector.name}`, async (t) => {
+    for (const idempotencyKey of [undefined, "key"]) {
+      const client = cluster.connect(t);
+      const tasks = new Tasks(client);
+      const queue = `vector-${++applications}`;
+      const keys: Record<string, string | undefined> = {};
+      tasks.beforeEnqueue((call) => {
+        keys[call.name] = call.idempotencyKey;
+      });
+      const part = (stage: Stage): Flow => {
+        if ("group" in stage) return group(stage.group.map(steps));
+        const task = tasks.declare<{ value: unknown }>(stage.task, { queue, returnsFlow: stage.returns_flow });
+        return stage.receives ? task.receive("value") : task.call({ value: 1 });
+      };
+      const steps = (stages: Stage[]): Flow => stages.map(part).reduce((before, next) => chain(before, next));
+      await tasks.enqueue(steps(vector.flow), { onFailure: vector.on_failure, idempotencyKey });
+
+      const jobs = (await collect(client.queue(queue).jobs())).sort((a, b) => a.id - b.id);
+      const described = jobs.map(async ({ id, task, payload, wait }) => {
+        const listed = (await cluster.api("GET", `/queues/${queue}/jobs/${id}/dependencies`)).dependencies;
+        const positions = listed.map((it: { id: number }) => jobs.findIndex((job) => job.id === it.id));
+        const job = {
+          task,
+          payload: payload?.text(),
+          barrier: wait?.isBarrier,
+          dependencies: positions.length > 0 && positions,
+          on_failure: wait?.onFailure !== "wait" && wait?.onFailure,
+        };
+        return Object.fromEntries(Object.entries(job).filter(([, value]) => value));
+      });
+      assert.deepEqual(await Promise.all(described), vector.jobs);
+      const numbers = Object.entries(vector.key_numbers.typescript);
+      assert.deepEqual(keys, Object.fromEntries(numbers.map(([task, it]) => [task, idempotencyKey && `key/${it}`])));
+    }
+  });
+}
 
 test("closing a client waits for a flow, whose steps have the shared format", async (t) => {
   const { client, tasks, add, sum, numbers } = application(t);

@@ -22,7 +22,7 @@ test("hooks run in order, and see the outcome", async (t) => {
   await tasks.worker({ maxJobs: 2 }).run();
   const attempt = (willRetry: boolean) => ["before boom", "caught", `retry ${willRetry}`, "failed"];
   assert.deepEqual(events, ["start", ...attempt(true), ...attempt(false), "stop"]);
-  assert.match(client.warnings.join(), /attempt 2 of job \d+ \(task "boom"\)/);
+  assert.match(client.warnings.join(), /task boom \(job \d+ of queue order\) failed in attempt 2/);
 });
 
 test("a failing hook loses no job, and no result", async (t) => {
@@ -92,7 +92,7 @@ test("Sentry gets each failure once, with its own scope and its producer's trace
   await finished;
 
   const seen = events.map(({ tags, exception }) => {
-    return [tags?.user, tags?.["restante.task"], exception?.values?.[0]?.value?.replace(/^job.*" /, "")];
+    return [tags?.user, tags?.["restante.task"], exception?.values?.[0]?.value?.replace(/^task .*\) /, "")];
   });
   assert.deepEqual(seen.sort(), [
     ["ann", "charge", "failed for ann"],

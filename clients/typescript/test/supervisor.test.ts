@@ -31,7 +31,7 @@ for (const [name, hang] of Object.entries(HANGS)) {
     assert.deepEqual(app.notes("pid").map(isRunning), [false, false, false]);
     assert.equal((await neighbour.result()).json(), 1);
     assert.equal(app.notes("exit").length, name === "ignoring" ? 1 : 0);
-    assert.match(worker.log, /task "hang"/);
+    assert.match(worker.log, /task hang \(job/);
     assert.equal(await worker.stop(), 0);
   });
 }
@@ -41,7 +41,7 @@ test("a process that was killed before a stop does not fail it", async (t) => {
   const app = application(t, cluster, "earlier", source);
   const worker = await app.start("--kill-after 100ms");
   await app.send("hang");
-  await worker.logged("killing process");
+  await worker.logged("killing worker process");
   assert.equal(await worker.stop(), 0);
 });
 
@@ -144,7 +144,9 @@ test("a wrong flag, option or hook ends the program, and is named", async (t) =>
   for (const [flags, source, status, message] of [
     ["--grace soon", "", 2, /--grace must be a duration/],
     ["--procesess 2", "", 2, /--procesess/],
-    ["--weight wrong=0", "", 1, /weight of queue "wrong"/],
+    ["--weight wrong=0", "", 2, /--weight of queue "wrong"/],
+    ["--grace 5min --weight typo=2", "", 1, /--weight names queue "typo"/],
+    ["--health web", "", 2, /--health must be/],
     ["--processes 2", 'task("b", () => {}, { retries: 1 })', 1, /task "b" has no option "retries"/],
     ["", 'tasks.onProcessStart(function open() { throw "no" })', 1, /onProcessStart hook "open" has failed: no/],
   ] as const) {

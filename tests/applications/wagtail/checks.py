@@ -15,7 +15,7 @@ from pathlib import Path
 
 import psycopg
 import requests
-from harness import REPOSITORY, Cluster, wait_until
+from harness import Cluster, wait_until
 
 import restante
 
@@ -161,8 +161,6 @@ def main() -> None:
         for log in WORK.glob("*.log"):
             print(f"== {log.name}\n{log.read_text()[-4000:]}")
         raise
-    tests = ["pytest", "--quiet", "--tb=short", f"--basetemp={WORK}/pytest", "tests/test_sqlalchemy.py"]
-    subprocess.run(["env", f"TEST_POSTGRESQL={DATABASE}", *tests], cwd=REPOSITORY / "clients/python", check=True)
 
 
 if __name__ == "__main__":

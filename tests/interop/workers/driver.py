@@ -8,7 +8,8 @@ The contract of a worker program:
 * If the handler is told that its job is interrupted, it writes the line `interrupted`, and goes on.
 * The handler waits for a line of JSON, closes the connection, and returns so that this JSON is the job's result.
 * If `BUILD` is `new`, the task `added` does the same. Otherwise the worker declines it.
-* If `WEIGHT` is set, that is the weight of the first queue.
+* If `WEIGHT` is set, that is the weight of the first queue. `QUEUES` lists the queues.
+* Under `restante-worker`, the results `fail`, `give up`, `postpone` and `exit` make the handler do that instead.
 
 So the driver decides how long each run takes, and a run lasts as long as its connection.
 """
@@ -24,8 +25,8 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
@@ -33,20 +34,42 @@ from harness import RESTANTE, Cluster, wait_until
 
 HERE = Path(__file__).parent
 
-COMMANDS: dict[str, Callable[[str, list[str], str | None], list[str]]] = {
-    "rust": lambda concurrency, queues, _: [os.environ["RUST_WORKER"], concurrency, *queues],
-    "python": lambda concurrency, queues, weight: [
-        *("restante-worker", "worker:tasks", "--processes=0", "--concurrency", concurrency),
+Command = Callable[[str, list[str], str | None], list[str]]
+
+
+def _beside_node_worker(path: str) -> str:
+    return str(Path(os.environ["NODE_WORKER"]).parent / path)
+
+
+SUPERVISORS: dict[str, Callable[[], list[str]]] = {
+    "python-supervised": lambda: ["restante-worker", "worker:tasks"],
+    "typescript-supervised": lambda: [*map(_beside_node_worker, ["node_modules/.bin/restante-worker", "app.mjs"])],
+}
+
+
+def _restante_worker(program: Callable[[], list[str]], *options: str) -> Command:
+    return lambda concurrency, queues, weight: [
+        *(*program(), *options, "--concurrency", concurrency),
         *(f"--queue={queue}" for queue in queues),
         *([f"--weight={queues[0]}={weight}"] if weight else []),
-    ],
+    ]
+
+
+COMMANDS: dict[str, Command] = {
+    "rust": lambda concurrency, queues, _: [os.environ["RUST_WORKER"], concurrency, *queues],
+    "python": _restante_worker(SUPERVISORS["python-supervised"], "--processes=0"),
     "typescript": lambda concurrency, queues, _: ["node", os.environ["NODE_WORKER"], concurrency, *queues],
     "cli": lambda concurrency, queues, weight: [
         *(RESTANTE, "work", *queues, "--concurrency", concurrency),
         *([f"--weight={queues[0]}={weight}"] if weight else []),
         *("--", sys.executable, "-I", "-S", "program.py"),
     ],
+    **{name: _restante_worker(program) for name, program in SUPERVISORS.items()},
 }
+
+
+def _children(parent: int) -> list[int]:
+    return [int(pid) for pid in subprocess.run(["pgrep", "-P", str(parent)], capture_output=True).stdout.split()]
 
 
 def throughout(seconds: float, check: Callable[[], None]) -> None:
@@ -115,8 +138,10 @@ class Run:
 class Worker:
     """A worker program, and the runs of all processes that it has had."""
 
-    def __init__(self, language: str, cluster: Cluster, path: Path) -> None:
+    def __init__(self, language: str, cluster: Cluster, path: Path, log: Path | None = None) -> None:
         self._command = COMMANDS[language]
+        self._has_groups = language == "typescript-supervised"
+        self._log = log
         self._environment = {"DRIVER": str(path), "RESTANTE_SERVERS": cluster.servers}
         self.process: subprocess.Popen[bytes] | None = None
         self.runs: list[Run] = []
@@ -141,12 +166,18 @@ class Worker:
             for line in lines:
                 run.interrupted |= line == "interrupted\n"
 
-    def start(self, *queues: Queue, concurrency: int, **variables: str) -> None:
-        command = self._command(str(concurrency), [queue.name for queue in queues], variables.get("WEIGHT"))
-        environment = {**os.environ, **self._environment, **variables}
-        self.process = subprocess.Popen(
-            command, cwd=HERE, env=environment, stdout=subprocess.DEVNULL, start_new_session=True
-        )
+    def start(self, *queues: Queue, concurrency: int, options: Sequence[str] = (), **variables: str) -> None:
+        names = [queue.name for queue in queues]
+        command = [*self._command(str(concurrency), names, variables.get("WEIGHT")), *options]
+        environment = {**os.environ, **self._environment, "QUEUES": ",".join(names), **variables}
+        with self._log.open("ab") if self._log else nullcontext() as log:
+            self.process = subprocess.Popen(
+                command, cwd=HERE, env=environment, stdout=subprocess.DEVNULL, stderr=log, start_new_session=True
+            )
+
+    def output(self) -> str:
+        """What the worker has written to its `log`."""
+        return self._log.read_text() if self._log and self._log.exists() else ""
 
     def runs_of(self, name: str) -> list[Run]:
         return [run for run in self.runs if run.name == name]
@@ -161,8 +192,14 @@ class Worker:
         return wait_until(f"run {number} of job {name} starts", find)[0]
 
     def signal(self, number: int) -> None:
-        """Signals the whole process group."""
+        """Signals the whole process group, and those of the processes that Node's supervisor has started."""
         assert self.process
+        if self._has_groups and number == signal.SIGKILL:
+            # The supervisor must not start another process after the listing.
+            os.killpg(self.process.pid, signal.SIGSTOP)
+        for group in _children(self.process.pid) if self._has_groups else []:
+            with suppress(ProcessLookupError):
+                os.killpg(group, number)
         os.killpg(self.process.pid, number)
 
     def kill(self) -> None:

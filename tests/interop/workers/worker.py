@@ -19,9 +19,19 @@ def run(name: str) -> str | None:
                 pass
         except restante.TaskInterrupted:
             driver.sendall(b"interrupted\n")
-        return json.loads(lines.readline())
+        answer = json.loads(lines.readline())
+    if answer == "fail":
+        raise RuntimeError("failed")
+    if answer == "give up":
+        raise restante.PermanentFailure("given up")
+    if answer == "postpone":
+        raise restante.Postpone(0.01)
+    if answer == "exit":
+        os._exit(3)
+    return answer
 
 
-tasks.task(name="run")(run)
+queue = os.environ["QUEUES"].split(",")[0]
+tasks.task(name="run", queue=queue)(run)
 if os.environ.get("BUILD") == "new":
-    tasks.task(name="added")(run)
+    tasks.task(name="added", queue=queue)(run)

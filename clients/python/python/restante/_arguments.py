@@ -61,11 +61,9 @@ def seconds(duration: Duration | None) -> float | None:
     return duration.total_seconds() if isinstance(duration, timedelta) else duration
 
 
-def job(name: str, given: Any) -> tuple[str, int]:
+def job(name: str, given: Any, expected: str = "a job's handle, a JobRef or flow.last") -> tuple[str, int]:
     if not (hasattr(given, "queue") and hasattr(given, "id")):
-        raise TypeError(
-            f"argument '{name}': expected a job's handle, a JobRef or flow.last, not {type(given).__name__}"
-        )
+        raise TypeError(f"argument '{name}': expected {expected}, not {type(given).__name__}")
     return given.queue, given.id
 
 
@@ -146,7 +144,7 @@ def settings(
         raise TypeError(f"argument 'tls': expected True, False or a restante.Tls, not {type(tls).__name__}")
     security = _tls(tls)
     if security and (security.cert is None) != (security.key is None):
-        raise invalid("a client certificate needs both cert and key")
+        raise invalid("a client certificate needs both cert and key, or RESTANTE_CERT and RESTANTE_CERT_KEY")
     credentials: object = token if user is None else (user, password)
     if credentials is None and not (isinstance(tls, Tls) and tls.cert):
         credentials = _token_from_environment()
@@ -173,9 +171,24 @@ def _token_from_environment() -> str | Callable[[], str] | None:
     if token == "":
         raise invalid("RESTANTE_TOKEN is empty; set it to a token, or unset it")
     if token is None and (file := _path("RESTANTE_TOKEN_FILE")):
-        # The file is read for each connection, because its token may be rotated.
-        return lambda: file.read_text().strip()
+        return TokenFile(file)
     return token
+
+
+class TokenFile:
+    """Reads the file for each connection, because its token may be rotated."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def __call__(self) -> str:
+        try:
+            token = self._path.read_text().strip()
+        except (OSError, UnicodeDecodeError) as error:
+            raise invalid(f"cannot read the file that RESTANTE_TOKEN_FILE names: {error}") from None
+        if not token:
+            raise invalid(f"the file that RESTANTE_TOKEN_FILE names is empty; write a token to {self._path}")
+        return token
 
 
 def _path(variable: str) -> Path | None:

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from . import _native
+from ._arguments import TokenFile
 from ._errors import ForkError
 from ._polling import wait
 
@@ -33,6 +34,9 @@ class Connection:
     def __init__(self, configure: Callable[[], tuple[list[str], dict[str, Any]]]) -> None:
         _, settings = configure()
         _native.check_settings({name: value for name, value in settings.items() if not _is_token_function(name, value)})
+        if isinstance(read_token := settings.get("credentials"), TokenFile):
+            # Only now is a missing file a mistake. Later, it may be in the middle of a rotation.
+            read_token()
         self._configure = configure
         # By `_native.forks()`. A lock would be inherited in any state.
         self._natives: dict[int, _native.Client] = {}

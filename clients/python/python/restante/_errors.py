@@ -198,9 +198,27 @@ _REJECTIONS: list[tuple[str, type[RejectedError]]] = [
 ]
 
 
+_TLS_SETTINGS = "Set RESTANTE_CA to the file of the cluster's CA, or pass tls=restante.Tls(ca=...) to connect"
+_CREDENTIAL_SETTINGS = (
+    "Check RESTANTE_TOKEN or RESTANTE_TOKEN_FILE, or the argument token, or user and password, of connect"
+)
+# By error code, the settings to correct. The native module knows neither the arguments nor the variables.
+_SETTINGS = {
+    "unauthenticated": _CREDENTIAL_SETTINGS,
+    "tls_required": _TLS_SETTINGS,
+    "plaintext_credentials": f"{_TLS_SETTINGS}; or set RESTANTE_ALLOW_PLAINTEXT, or pass allow_plaintext_credentials",
+    **dict.fromkeys(
+        ["tls", "invalid_tls"],
+        "Check RESTANTE_CA, RESTANTE_CERT, RESTANTE_CERT_KEY and RESTANTE_TLS, or the argument tls of connect",
+    ),
+}
+
+
 def build(kind: str, variant: str, message: str, batch: list[Any]) -> RestanteError:
     """Makes the exception for an error of the native module."""
     code = snake_case(variant)
+    if code in _SETTINGS:
+        message = f"{message}. {_SETTINGS[code]}"
     if kind == "rejected":
         matches = (error_type for pattern, error_type in _REJECTIONS if re.fullmatch(pattern, code))
         error: RestanteError = next(matches, RejectedError)(message)
@@ -249,7 +267,8 @@ def job_error(queue: str, job: JobInfo, task: str | None = None) -> JobError:
     elif job.state == "expired":
         error = JobExpiredError(f"{subject} has expired")
     else:
-        error = JobForgottenError(f"{subject} has left no record; set or raise the queue's result_ttl to keep results")
+        advice = "set or raise the queue's result_ttl, or its max_result_bytes if it drops its oldest results"
+        error = JobForgottenError(f"{subject} has left no record; {advice}")
     error.code = job.state
     error.job = job
     error.queue = queue

@@ -11,6 +11,21 @@ from ._jobs import Dependency, JobReference
 # No encoded return value starts with a space, so a task cannot return this by accident.
 _CONTINUATION = b' {"continued_as":'
 
+FORMER_KEY_HEADER = "former-unique-key"
+CONTINUES_HEADER = "continues-job"
+PARENT_HEADER = "parent-job"
+GATE_TASK = "restante.gate"
+"""The header `task` of the barrier that keeps a flow from starting until all of its jobs are stored."""
+
+
+def is_relation(header: object) -> bool:
+    """Whether a header relates its job to another one, so that no other job may inherit it."""
+    return str(header).lower() in (CONTINUES_HEADER, PARENT_HEADER, FORMER_KEY_HEADER)
+
+
+def relation(header: str, job: JobReference) -> tuple[str, str]:
+    return header, f"{job.queue}:{job.id}"
+
 
 class Returned(NamedTuple):
     """What a task has returned, as JSON."""
@@ -27,10 +42,15 @@ def to_json(value: Value) -> bytes:
     return b"[%b]" % b",".join(map(to_json, value)) if isinstance(value, list) else value.json or b"null"
 
 
-def is_member(dependency: Dependency, job: int) -> bool:
-    """The other dependencies of a group's `job` are the step before it, and the barrier that releases it."""
+def is_hold(dependency: Dependency) -> bool:
+    """Whether it is a gate, or a barrier that releases a job. Neither has a value."""
     wait = dependency.wait
-    return dependency.id > job and not (wait and wait.is_barrier and wait.total == 0)
+    return wait is not None and wait.is_barrier and (wait.total == 0 or dependency.task == GATE_TASK)
+
+
+def is_member(dependency: Dependency, job: int) -> bool:
+    """The other dependencies of a group's `job` are the step before it, and the barriers that hold it."""
+    return dependency.id > job and not is_hold(dependency)
 
 
 def continuation(step: JobReference | None) -> bytes:
@@ -56,7 +76,7 @@ class Input(NamedTuple):
     """The argument that it supplies, if any."""
     takes_members: bool
     follows: bool
-    """Whether it first waits for the jobs with which the step's dependencies have continued."""
+    """Whether a dependency may have continued with other jobs, which the cluster does not always wait for."""
 
 
 def step_payload(arguments: bytes, input: Input) -> bytes:

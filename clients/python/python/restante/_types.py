@@ -202,6 +202,10 @@ class QueueOptions(RetryOptions, total=False):
     """Whether a user who may only send sees just its own jobs. Default: `True`, but not in a queue from release 0.2."""
     default_task: str | None
     """The task that workers call with the payload and the topic of a message that names no task. Default: none."""
+    unique_per_user: bool
+    """Whether each user has its own unique keys, so that the calls of two users never merge. Default: `False`."""
+    drop_oldest_results: bool
+    """Whether the queue deletes its oldest results at `max_result_bytes`, instead of stopping. Default: `False`."""
 
 
 class RetentionOptions(TypedDict, total=False):
@@ -595,6 +599,8 @@ class QueueSettings:
     group_concurrency_limit: int | None
     private_jobs: bool
     default_task: str | None
+    unique_per_user: bool
+    drop_oldest_results: bool
 
 
 def _label(name: str) -> Any:

@@ -8,7 +8,10 @@ import { Decline, Postpone } from "../worker/verdicts.js";
 import type { Binding } from "./flow.js";
 import { ResultReader, toArray } from "./results.js";
 
-/** How long a step is postponed while its input cannot be read, in milliseconds. */
+/**
+ * How long a step is postponed while its input cannot be read, in milliseconds. That happens in an outage, and while a
+ * continuation runs that the cluster does not know, because it was acked below feature level 4.
+ */
 const POSTPONE_MS = 1000;
 
 /** The payload of a step that takes an input: its other arguments, and where the input is from. */
@@ -31,11 +34,15 @@ export async function readArguments([given, source]: StepPayload, job: Job, run:
     }
   }
   try {
-    if (follow || input === "none") await reader.awaitContinuations(job);
+    // Reading a whole input follows its continuations anyway.
+    if ((follow && paged) || input === "none") await reader.awaitContinuations(job);
     if (input === "none") return given;
     if (paged) return { ...given, [into]: { [Symbol.asyncIterator]: pages } };
-    const value = input === "results" ? toArray(reader.members(job)) : reader.value(await reader.previous(job));
-    return { ...given, [into]: await value };
+    if (input === "result") return { ...given, [into]: await reader.value(await reader.previous(job)) };
+    const values = await toArray(reader.members(job));
+    // The step before an empty group is not among its members.
+    if (follow && values.length === 0) await reader.awaitContinuations(job);
+    return { ...given, [into]: values };
   } catch (error) {
     throw verdictFor(error);
   }

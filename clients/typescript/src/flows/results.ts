@@ -1,11 +1,12 @@
 // Reads the results of tasks and flows. docs/reference/tasks.md has the format, which all languages share.
 
-import { hasCode, JobError, JobPendingError, NotFoundError } from "../errors.js";
+import { hasCode, JobError, JobPendingError, NotFoundError, PermissionDeniedError } from "../errors.js";
 import { JobHandle, type WaitOptions, withDeadline } from "../job-handle.js";
 import {
   type Dependency,
   dependenciesGone,
   failureOf,
+  GATE_TASK,
   hasFailed,
   type JobInfo,
   nameOf,
@@ -19,6 +20,7 @@ import type { Transport } from "../transport/transport.js";
 const CONTINUATION = ' {"continued_as":';
 /** How often a wait for a flow looks for a dead letter that holds it up, in milliseconds. */
 const CHECK_MS = 1000;
+const UNSENT = "the flow was not sent completely within its expectTimeoutMs, so it has not started";
 
 type Outcome = Dependency | JobInfo;
 
@@ -50,7 +52,7 @@ export class ResultReader {
           throw error;
         });
       // A long poll has no details, which tell a barrier from a job without a result.
-      const job = polled.result ? polled : await this.#handle(polled).info({ signal });
+      const job = polled.result || timeoutMs === 0 ? polled : await this.#handle(polled).info({ signal });
       if (job.state === "acked") return job;
       const failure = job.replacedBy ? undefined : await this.#failure(job);
       if (failure) throw failure;
@@ -115,26 +117,49 @@ export class ResultReader {
   }
 
   /** Returns the acked job that has the value of `job`. */
-  async #resolve(job: Outcome): Promise<Outcome> {
+  async #resolve(job: Outcome, seen = new Set<number>()): Promise<Outcome> {
     if (hasFailed(job.state)) throw failureOf(await this.#describe(job));
     // Under the policy `run`, a failed dependency may have been retried since.
     const next = job.state === "acked" ? continuedAs(job.result) : (job as JobRef);
-    return next ? this.#resolve(await this.acked(next)) : job;
+    if (!next) return job;
+    const last = await this.acked(next);
+    // The calls that unique jobs have returned can be merged into each other.
+    if (seen.has(next.id))
+      throw new JobError(`${nameOf(last)} has no result, because its continuations lead back to it`, last);
+    return this.#resolve(last, seen.add(next.id));
   }
 
   /** Returns the error of the job with which a failure began, if `job` has failed or is held up by one. */
   async #failure(job: Outcome): Promise<JobError | undefined> {
     if (job.queue && job.state !== "cancelled" && isStoppedByFailure(job)) {
       try {
-        for await (const dependency of readDependencies(this.#transport, job as JobRef, false, this.#options.signal)) {
+        const continued: JobRef[] = [];
+        const { signal } = this.#options;
+        for await (const dependency of readDependencies(this.#transport, job as JobRef, false, signal, true)) {
           const failure = await this.#failure(dependency);
+          if (failure) return failure;
+          const next = knownContinuation(dependency);
+          if (next) continued.push(next);
+        }
+        for (const next of continued) {
+          const last = await this.#lastContinuation(next);
+          const failure = last && (await this.#failure(last));
           if (failure) return failure;
         }
       } catch (error) {
         if (!hasFailed(job.state) || !hasCode(error, "wrong_job_state", "no_such_job")) throw error;
       }
     }
-    return hasFailed(job.state) ? failureOf(await this.#describe(job)) : undefined;
+    if (!hasFailed(job.state)) return undefined;
+    const details = await this.#describe(job);
+    return failureOf(job.task === GATE_TASK ? { ...details, error: UNSENT } : details);
+  }
+
+  /** Returns the job that stands for `job` now, if the caller may read it. */
+  async #lastContinuation(job: JobRef, seen = new Set<number>()): Promise<JobInfo | undefined> {
+    const info = await this.#handle(job).info(this.#options).catch(ignoreDenial);
+    const next = info && knownContinuation(info);
+    return next && !seen.has(next.id) ? this.#lastContinuation(next, seen.add(next.id)) : info;
   }
 
   /** Adds the details to a failed dependency, if the caller can still read them. */
@@ -154,11 +179,23 @@ export class ResultReader {
 }
 
 /** Returns the job whose value a result stands for, if it does. */
-export function continuedAs(result: Content | undefined): JobRef | undefined {
-  if (!result?.text().startsWith(CONTINUATION)) return undefined;
-  const next = result.json<{ continued_as: JobRef | null }>().continued_as;
-  if (next) return next;
+function continuedAs(result: Content | undefined): JobRef | undefined {
+  const next = pointerIn(result);
+  if (next !== null) return next;
   throw new NotFoundError("the task was continued by a job whose id is not known", { code: "no_such_job" });
+}
+
+/** Returns the job with which one has continued, if it has, and that is known. */
+export const knownContinuation = ({ result }: Outcome) => pointerIn(result) ?? undefined;
+
+function pointerIn(result: Content | undefined): JobRef | null | undefined {
+  if (!result?.text().startsWith(CONTINUATION)) return undefined;
+  return result.json<{ continued_as: JobRef | null }>().continued_as;
+}
+
+/** Throws an error again, unless it says that the caller may not read a job. */
+export function ignoreDenial(error: unknown): undefined {
+  if (!(error instanceof NotFoundError || error instanceof PermissionDeniedError)) throw error;
 }
 
 export function decodeResult<Result>(result: Content, transport: Transport, options: WaitOptions): Promise<Result> {

@@ -3231,6 +3231,16 @@ export interface components {
             private_jobs: boolean;
             default_task?: components["schemas"]["Name"] | null;
             /**
+             * @description Whether each user has unique keys of its own, so that the calls of different users are never merged. Off by default.
+             *     Jobs that were sent before a change keep their keys.
+             */
+            unique_per_user: boolean;
+            /**
+             * @description Whether the queue deletes its oldest results when they reach `max_result_bytes`, instead of leasing nothing. It keeps
+             *     each for at least a second, for the callers that wait for it, and for as long as another job needs it. Off by default.
+             */
+            drop_oldest_results: boolean;
+            /**
              * Format: int64
              * @description The message is dead-lettered when this many attempts have failed. `null` retries without limit. With 1, a queue never
              *     starts a job twice: one that was running when its worker died or stopped is dead-lettered too.
@@ -3342,6 +3352,10 @@ export interface components {
             private_jobs?: boolean | null;
             /** @description The task that workers run for a message without the header `task`, such as a reading from a topic. It is called with the message's payload and topic. Unset by default. Null unsets it. */
             default_task?: string | null;
+            /** @description Whether each user has unique keys of its own, so that the calls of different users are never merged. Off by default. Jobs that were sent before a change keep their keys. */
+            unique_per_user?: boolean | null;
+            /** @description Whether the queue deletes its oldest results when they reach `max_result_bytes`, instead of leasing nothing. It keeps each for at least a second, for the callers that wait for it, and for as long as another job needs it. Off by default. */
+            drop_oldest_results?: boolean | null;
         };
         /** @description A message in a queue, and its state. */
         QueuedMessage: components["schemas"]["Delivery"] & {
@@ -4923,4 +4937,6 @@ export const QUEUE_SETTINGS = [
     "groupConcurrencyLimit",
     "privateJobs",
     "defaultTask",
+    "uniquePerUser",
+    "dropOldestResults",
 ];

@@ -17,6 +17,9 @@ import type { JobRef } from "./relations.js";
 /** The most items that a server puts in a page. */
 export const PAGE_MAX = 500;
 
+/** The header `task` of the barrier that keeps a flow from starting until all of its jobs are stored. */
+export const GATE_TASK = "restante.gate";
+
 /** The three fields in which the HTTP API carries bytes. */
 type Encoded<Name extends string> = Name | `${Name}_json` | `${Name}_base64`;
 
@@ -70,7 +73,10 @@ export function failureOf(job: JobInfo): JobError {
     case "expired":
       return new JobExpiredError(`${nameOf(job)} has expired`, job);
     default:
-      return new JobForgottenError(`there is no record of ${nameOf(job)}; set or raise the queue's resultTtlMs`, job);
+      return new JobForgottenError(
+        `there is no record of ${nameOf(job)}; set or raise the queue's resultTtlMs, or its maxResultBytes if it drops its oldest results`,
+        job,
+      );
   }
 }
 
@@ -79,12 +85,17 @@ export function dependenciesGone(job: JobRef): NotFoundError {
   return new NotFoundError(message, { code: "no_such_job" });
 }
 
-/** Yields the dependencies of a job in order, except for the empty barriers with which a flow releases its steps. */
+/**
+ * Yields the dependencies of a job in order, except for the empty barriers with which a flow releases its steps.
+ *
+ * @param withGate Whether to include the gate of its flow.
+ */
 export async function* readDependencies(
   transport: Transport,
   job: JobRef,
   results: boolean,
   signal: AbortSignal | undefined,
+  withGate = false,
 ): AsyncGenerator<Dependency, void, undefined> {
   const request = {
     action: `reading the dependencies of ${nameOf(job)}`,
@@ -100,7 +111,7 @@ export async function* readDependencies(
     if (from > 0 && page.dependencies.length === 0) throw dependenciesGone(job);
     for (const { position, queue, id, task, state, error, wait, result, result_base64 } of page.dependencies) {
       from = position + 1;
-      if (wait?.is_barrier && wait.total === 0) continue;
+      if (wait?.is_barrier && (wait.total === 0 || (task === GATE_TASK && !withGate))) continue;
       yield { position, queue, id, task, state, error, wait: camel(wait), result: content(result, result_base64) };
     }
     more = page.more;

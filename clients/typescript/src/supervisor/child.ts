@@ -9,8 +9,10 @@ import { deferred, ignore } from "../async.js";
 import { invalid, RestanteError } from "../errors.js";
 import type { Run } from "../worker/job.js";
 import type { Controls } from "../worker/supervision.js";
+import type { Settlement } from "../worker/verdicts.js";
 import type { Worker } from "../worker/worker.js";
-import { BEAT_MS, EXIT_MS, familyOf, log, MARKER, type Order, REPORT_FD, type Report } from "./protocol.js";
+import { isLogged, log, setLogLevel } from "./log.js";
+import { BEAT_MS, EXIT_MS, familyOf, MARKER, type Order, REPORT_FD, type Report, STOP_SIGNALS } from "./protocol.js";
 import type { Settings } from "./settings.js";
 
 /** How often the supervisor is given the current token, in milliseconds. */
@@ -19,6 +21,7 @@ const ACCESS_MS = 5000;
 const LINGER_MS = 2000;
 
 const settings: Settings = JSON.parse(process.argv.pop() as string);
+setLogLevel(settings.logLevel);
 const marker = process.env[MARKER];
 /** The serial of the job whose code is executing, for the watchdog. */
 const current = new Int32Array(new SharedArrayBuffer(4));
@@ -56,6 +59,19 @@ function reportJob(run: Run): void {
   report({ type: "job", job });
 }
 
+/** Logs the end of a job, unless the worker reports it as a failure, a timeout or a decline. */
+function logEnd(run: Run, { action, delay_ms }: Settlement): void {
+  if (run.interruption) {
+    const { code } = run.interruption;
+    if (code !== "timed_out")
+      log("warning", `${run.name} was interrupted in attempt ${run.lease.message.attempt}: ${code}`);
+  } else if (action === "postpone" || action === "release") {
+    log("info", `${run.name} was postponed by ${(delay_ms ?? 0) / 1000} s`);
+  } else if (action === "ack" && isLogged("info")) {
+    log("info", `${run.name} finished in ${((performance.now() - run.started) / 1000).toFixed(3)} s`);
+  }
+}
+
 async function reportAccess({ transport, query }: Controls): Promise<void> {
   const { servers, namespace } = transport.settings;
   const token = (await transport.credentials()).authorization?.replace("Bearer ", "");
@@ -81,20 +97,28 @@ async function work(worker: Worker): Promise<void> {
   const controls = worker.supervise({
     async prepared() {
       await reportAccess(controls);
-      report({ type: "prepared" });
+      report({ type: "prepared", tasks: controls.tasks });
       await mayWork.promise;
     },
-    attached: () => report({ type: "ready" }),
+    attached: () => report({ type: "ready", queues: controls.queues }),
     started(run) {
       current[0] = run.serial;
       reportJob(run);
     },
     changed: reportJob,
-    ended: ({ serial }, settlement) => report({ type: "ended", serial, settlement }),
-    retiring: () => report({ type: "retiring" }),
+    ended(run, settlement) {
+      report({ type: "ended", serial: run.serial, settlement });
+      logEnd(run, settlement);
+    },
+    retiring() {
+      report({ type: "retiring" });
+      if (controls.isAttached()) log("info", `starting no more jobs; ${worker.running} are running`);
+    },
     isAlive: () => process.connected,
   });
   const { platform } = controls.transport;
+  // A logger of the application's own keeps getting its client's warnings.
+  if (controls.transport.settings.logger === console) controls.transport.log = log;
   createHook({ before: () => (current[0] = platform.owner()?.serial ?? 0) }).enable();
 
   process.on("message", (order: Order) => {
@@ -103,7 +127,7 @@ async function work(worker: Worker): Promise<void> {
     controls.leaveSlots(order.taken);
     mayWork.resolve();
   });
-  for (const event of ["disconnect", "SIGTERM", "SIGINT"]) process.on(event, () => worker.stop());
+  for (const event of ["disconnect", ...STOP_SIGNALS]) process.on(event, () => worker.stop());
   if (!process.connected) return;
 
   const beat = () => {
@@ -116,6 +140,9 @@ async function work(worker: Worker): Promise<void> {
   // `start` logs the error.
   await worker.run().catch(() => (process.exitCode = 1));
 }
+
+/** Only the worker can check the queues of `--weight`, and its error names its own option. */
+const withFlag = (message: string) => (settings.worker.weights ? message.replace(/^weights /, "--weight ") : message);
 
 /** The last exit handler. */
 function atExit(hasHungJobs: boolean): void {
@@ -140,7 +167,7 @@ async function main(): Promise<void> {
   } catch (error) {
     // Only Node's own report of a syntax error has its file and line.
     if (!worker && !(error instanceof RestanteError)) throw error;
-    if (error instanceof RestanteError) log(error.message);
+    if (error instanceof RestanteError) log("error", `the worker has failed: ${withFlag(error.message)}`);
     else console.error(error);
     process.exitCode = 1;
     await worker?.run().catch(ignore);

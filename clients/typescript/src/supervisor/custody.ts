@@ -6,7 +6,8 @@ import { node } from "../platform/node.js";
 import { Transport } from "../transport/transport.js";
 import { Consumer } from "../worker/consumer.js";
 import { RETURN, type Settlement } from "../worker/verdicts.js";
-import { type Access, type JobReport, log } from "./protocol.js";
+import { log } from "./log.js";
+import type { Access, JobReport } from "./protocol.js";
 
 const TIMEOUT_MS = 10_000;
 const REQUESTS_MAX = 32;
@@ -20,6 +21,7 @@ export class Custody {
     const token = access.token === undefined ? undefined : () => this.access.token ?? "";
     const timeouts = { timeoutMs: TIMEOUT_MS, extendsTimeout: true, connectTimeoutMs: 2000 };
     this.#transport = new Transport({ ...access, ...timeouts, token, logger: console }, node);
+    this.#transport.log = log;
     this.#transport.trustAddresses();
   }
 
@@ -39,7 +41,8 @@ export class Custody {
    * cluster cannot be reached, it still calls `kill`, and the cluster sees a death.
    */
   async settleAfter(kill: () => Promise<void>, verdicts: [JobReport, Settlement][]): Promise<void> {
-    const failed = (error: unknown) => log(`cannot settle the jobs of a killed process: ${messageOf(error)}`);
+    const failed = (error: unknown) =>
+      log("warning", `cannot settle the jobs of a killed process: ${messageOf(error)}`);
     const consumers = new Map<string, Consumer>();
     const onePerConsumer = new Map(verdicts.map(([job]) => [job.consumer.requestId, job]));
     const takeOver = async ([key, job]: [string, JobReport]) => {

@@ -15,6 +15,8 @@ export const BEAT_MS = 250;
 export const EXIT_MS = 15_000;
 /** The environment variable that marks a process and its descendants. */
 export const MARKER = "RESTANTE_WORKER_PROCESS";
+/** The signals that ask a worker to stop. */
+export const STOP_SIGNALS = ["SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT"] as const;
 
 /** A job that has started, with all that is needed to settle it after its process is gone. */
 export interface JobReport {
@@ -47,7 +49,9 @@ export interface Access {
 
 export type Report =
   | { type: "access"; access: Access }
-  | { type: "prepared" | "ready" | "retiring" }
+  | { type: "prepared"; tasks: string[] }
+  | { type: "ready"; queues: string[] }
+  | { type: "retiring" }
   | { type: "job"; job: JobReport }
   | { type: "ended"; serial: number; settlement: Settlement }
   | { type: "beat"; isReady: boolean; memory: number; unconfirmed: string[] }
@@ -61,8 +65,4 @@ export type Order =
 /** The process `pid` with all that it has started. On Linux, the marker also finds daemons that have left its group. */
 export function familyOf(pid: number | undefined, marker: string | undefined): ProcessTree {
   return new ProcessTree((it) => it.group === pid || hasVariable(it, `${MARKER}=${marker}`));
-}
-
-export function log(message: string): void {
-  console.error(`restante: ${message}`);
 }

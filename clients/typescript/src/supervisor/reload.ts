@@ -17,10 +17,10 @@ async function sourcesIn(folder: string): Promise<string[]> {
   return (await Promise.all(found)).flat();
 }
 
-/** Calls `changed` after `module` or a source file in the current directory has changed. Resolves once it watches. */
-export async function watchSources(module: string, changed: (file: string) => void): Promise<void> {
+/** Calls `changed` after `module` or a source file in one of `folders` has changed. Resolves once it watches. */
+export async function watchSources(module: string, folders: string[], changed: (file: string) => void): Promise<void> {
   const scan = async () => {
-    const files = [relative(".", module), ...(await sourcesIn("."))];
+    const files = [relative(".", module), ...(await Promise.all(folders.map(sourcesIn))).flat()];
     const stats = await Promise.all(files.map((file) => stat(file).catch(ignore)));
     return new Map(files.map((file, index) => [file, `${stats[index]?.mtimeMs} ${stats[index]?.size}`]));
   };

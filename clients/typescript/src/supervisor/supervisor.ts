@@ -2,14 +2,14 @@
 
 import { deferred } from "../async.js";
 import type { WorkerHealth } from "../worker/worker.js";
-import { log } from "./protocol.js";
+import { log } from "./log.js";
 import type { Settings } from "./settings.js";
 import { TICK_MS, WorkerProcess } from "./worker-process.js";
 
 /** The pause after a process has ended without running a job, in milliseconds. It doubles with each in a row. */
 const RESTART_MS = 100;
 const RESTART_MAX_MS = 10_000;
-/** `npx` forwards the terminal's Ctrl-C, so signals within this many milliseconds count as one. */
+/** A launcher such as `npx` forwards a signal that its group gets too, so those within this many milliseconds are one. */
 const SAME_SIGNAL_MS = 500;
 
 /** One of `--processes`: a working process, its successor and its retiring predecessors, which share one concurrency. */
@@ -28,6 +28,8 @@ export class Supervisor {
   #wasReady = false;
   #hasFailed = false;
   #stoppedAt: number | undefined;
+  #isForced = false;
+  #loggedTasks = "";
 
   constructor(private readonly settings: Settings) {
     this.#lines = Array.from({ length: settings.processes }, () => ({ processes: [], failures: 0, spawnsFrom: 0 }));
@@ -38,14 +40,18 @@ export class Supervisor {
   }
 
   /** Resolves with the exit status, when all processes and their subprocesses are gone. */
-  run(): Promise<number> {
+  async run(): Promise<number> {
     const tick = () => {
       for (const each of this.#processes) each.tick(performance.now());
       for (const line of this.#lines) this.#review(line);
     };
+    log("info", `supervising ${this.settings.processes} worker processes`);
     const timer = setInterval(tick, TICK_MS);
     tick();
-    return this.#status.promise.finally(() => clearInterval(timer));
+    const status = await this.#status.promise;
+    clearInterval(timer);
+    if (status === 0) log("info", "worker stopped");
+    return status;
   }
 
   /** It is live whenever it answers, because it replaces stuck processes itself. */
@@ -54,20 +60,31 @@ export class Supervisor {
     return { live: true, ready: this.#stoppedAt === undefined && this.#processes.some((it) => it.isReady) };
   }
 
-  /** Stops the processes. A second call ends their grace period. */
-  stop(): void {
-    const now = performance.now();
+  /** Stops the processes. SIGQUIT or a second request ends their grace period. A closing terminal repeats SIGHUP. */
+  onSignal(signal: string): void {
+    const isRepeated = this.#stoppedAt !== undefined && performance.now() - this.#stoppedAt >= SAME_SIGNAL_MS;
+    if (this.#isForced) return;
+    if (signal === "SIGQUIT" || (isRepeated && signal !== "SIGHUP")) {
+      this.#isForced = true;
+      log("warning", `got ${signal}; stopping at once`);
+    } else if (this.#stoppedAt === undefined) {
+      const grace = this.settings.worker.shutdownTimeoutMs / 1000;
+      log("info", `got ${signal}; waiting up to ${grace} s for the running jobs. Repeat it to stop at once`);
+    }
+    this.#stop();
+  }
+
+  #stop(): void {
     if (this.#stoppedAt === undefined) {
-      if (this.#wasReady) log("stopping; a second signal interrupts the running jobs");
       // The exit status describes the stop, and not the earlier failure of a process that is still being cleaned up.
       for (const each of this.#processes) each.hasFailed = false;
-      this.#stoppedAt = now;
+      this.#stoppedAt = performance.now();
     }
-    for (const each of this.#processes) each.stop(now - this.#stoppedAt >= SAME_SIGNAL_MS);
+    for (const each of this.#processes) each.stop(this.#isForced);
   }
 
   reload(file: string): void {
-    log(`reloading, because ${file} has changed`);
+    log("info", `${file} has changed; reloading`);
     for (const each of this.#processes) {
       this.#outdated.add(each);
       each.stop();
@@ -84,6 +101,7 @@ export class Supervisor {
     }
     const retiring = line.processes.filter((it) => it.state === "retiring");
     const [current, successor] = line.processes.filter((it) => it.state !== "retiring");
+    if (current?.state === "prepared") this.#logTasks(current.tasks.join(", "));
     current?.work(retiring.reduce((taken, it) => taken + it.running.size, 0));
     if (current?.isOverMemory && successor?.state === "prepared") current.retire();
     // The end of a process that has run no job decides on the pause.
@@ -94,21 +112,36 @@ export class Supervisor {
     }
   }
 
+  #logTasks(tasks: string): void {
+    if (tasks && tasks !== this.#loggedTasks) log("info", `tasks: ${tasks}`);
+    this.#loggedTasks = tasks;
+  }
+
+  #logFailure({ failure, running }: WorkerProcess, consequence: string): void {
+    if (!failure) return;
+    const jobs = [...running.values()].slice(0, 10).map((job) => `\nIt was running ${job.name}`);
+    log("error", `${failure}${consequence}${jobs.join("")}`);
+  }
+
   #remove(line: Line, gone: WorkerProcess): void {
     line.processes = line.processes.filter((it) => it !== gone);
     if (this.#stoppedAt !== undefined) {
+      this.#logFailure(gone, "");
       this.#hasFailed ||= gone.hasFailed;
     } else if (gone.starts > 0 || this.#outdated.has(gone)) {
+      this.#logFailure(gone, "; replacing it");
       line.failures = 0;
     } else if (this.settings.reload && !gone.wasReady) {
-      log("the worker has not started; waiting for a change");
+      log("error", `${gone.failure ?? "the worker has not started"}; waiting for a change`);
       line.spawnsFrom = Number.POSITIVE_INFINITY;
     } else if (this.#wasReady) {
+      this.#logFailure(gone, "; replacing it");
       line.spawnsFrom = performance.now() + Math.min(RESTART_MS * 2 ** line.failures++, RESTART_MAX_MS);
     } else {
       // A wrong option, hook or token would fail again.
+      this.#logFailure(gone, " before it was ready; stopping");
       this.#hasFailed = true;
-      this.stop();
+      this.#stop();
     }
   }
 }

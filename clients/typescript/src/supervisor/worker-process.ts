@@ -7,11 +7,11 @@ import { backoff, ignore, randomId, sleep } from "../async.js";
 import { type ProcessTree, signalProcess } from "../platform/process-tree.js";
 import { giveUp, RETURN, type Settlement } from "../worker/verdicts.js";
 import { Custody } from "./custody.js";
+import { log } from "./log.js";
 import {
   EXIT_MS,
   familyOf,
   type JobReport,
-  log,
   MARKER,
   type Order,
   REPORT_FD,
@@ -42,6 +42,10 @@ export class WorkerProcess {
   isReady = false;
   /** It has crashed, or has interrupted jobs in order to stop. */
   hasFailed = false;
+  /** How it has ended, if that was by itself and a failure. */
+  failure: string | undefined;
+  /** The names of its tasks, once it is prepared. */
+  tasks: string[] = [];
   isOverMemory = false;
   /** The number of jobs that it has started and not declined. */
   starts = 0;
@@ -76,8 +80,10 @@ export class WorkerProcess {
       stdio: ["ignore", "inherit", "inherit", "pipe", "pipe", "ipc"],
     });
     this.#family = familyOf(this.#child.pid, marker);
-    this.#child.on("error", (error) => this.#onExit(error.message));
-    this.#child.on("exit", (code, signal) => this.#onExit(code === 0 ? undefined : (signal ?? `status ${code}`)));
+    this.#child.on("error", (error) => this.#onExit(`has failed (${error.message})`));
+    this.#child.on("exit", (code, signal) => {
+      this.#onExit(code === 0 ? undefined : signal ? `was killed by ${signal}` : `exited with status ${code}`);
+    });
     this.#read<Report>(REPORT_FD, (report) => this.#onReport(report));
     this.#read<number>(WATCHDOG_FD, (serial) => {
       this.#current = serial;
@@ -86,7 +92,7 @@ export class WorkerProcess {
   }
 
   get #name(): string {
-    return `process ${this.#child.pid}`;
+    return `worker process ${this.#child.pid}`;
   }
 
   /** Whether its replacement should be loaded now, so as to be prepared in time. */
@@ -150,7 +156,7 @@ export class WorkerProcess {
       this.#kill("its event loop is blocked at the end of the grace period");
     } else if (this.#loopSilentMs >= maxBlockedMs) {
       // The cluster sees a death, and finds the cause by isolating the jobs.
-      this.#onExit("it was killed, because it was silent for longer than --max-blocked");
+      this.#onExit("was killed, because it was silent for longer than --max-blocked");
     } else if (isAlive) {
       for (const job of [...this.running.values(), ...this.#ended]) void this.#extend(now, job, job === culprit);
     }
@@ -197,12 +203,15 @@ export class WorkerProcess {
         break;
       case "prepared":
         if (this.state === "loading") this.state = "prepared";
+        this.tasks = report.tasks;
         this.#loadMs = performance.now() - this.#spawnedAt;
         break;
-      case "ready":
+      case "ready": {
         this.wasReady = this.isReady = true;
-        log(`worker ready: ${this.#name}`);
+        const { concurrency } = this.settings.worker;
+        log("info", `worker ready: queues ${report.queues.join(", ")}, concurrency ${concurrency}`, this.#child.pid);
         break;
+      }
       case "retiring":
         if (this.state !== "gone") this.state = "retiring";
         break;
@@ -247,7 +256,8 @@ export class WorkerProcess {
     // A limit below the size of a new process must not replace idle processes for ever.
     if (this.isOverMemory || this.starts === 0 || bytes <= (this.settings.maxMemory ?? bytes)) return;
     this.isOverMemory = true;
-    log(`replacing ${this.#name}: its ${Math.round(bytes / 2 ** 20)} MiB exceed --max-memory`);
+    const [used, limit] = [bytes, this.settings.maxMemory ?? 0].map((it) => Math.floor(it / 2 ** 20));
+    log("warning", `this process uses ${used} MiB, which exceeds its max_memory of ${limit} MiB`, this.#child.pid);
   }
 
   #onExit(failure: string | undefined): void {
@@ -255,8 +265,7 @@ export class WorkerProcess {
       const wasStoppedEarly = !this.wasReady && Number.isFinite(this.#graceEndsAt);
       if (failure && !wasStoppedEarly) {
         this.hasFailed = true;
-        const jobs = [...this.running.values()].slice(0, 10).map((job) => job.name);
-        log(`${this.#name} has ended (${failure})${jobs.length > 0 ? ` while it ran ${jobs.join(", ")}` : ""}`);
+        this.failure = `${this.#name} ${failure}`;
       }
       await this.#killFamily();
     });
@@ -265,7 +274,7 @@ export class WorkerProcess {
   /** Kills it with its subprocesses, and then settles its jobs. Those without an outcome spend no attempt. */
   #kill(why: string): void {
     this.#end(async () => {
-      log(`killing ${this.#name}: ${why}`);
+      log("error", `killing ${this.#name}: ${why}`);
       this.hasFailed = true;
       this.#family.signal("SIGSTOP");
       // Its last reports may still be in the pipe.
@@ -294,7 +303,7 @@ export class WorkerProcess {
     this.#family.refresh();
     if (this.#child.pid) signalProcess(-this.#child.pid, "SIGKILL");
     for (let polls = 0; this.#family.signal("SIGKILL") > 0; polls++) {
-      if (performance.now() >= deadline) return log(`${this.#name} leaves subprocesses that cannot be killed`);
+      if (performance.now() >= deadline) return log("error", `${this.#name} leaves subprocesses that cannot be killed`);
       await sleep(backoff(polls));
     }
   }

@@ -1,21 +1,24 @@
 import { show } from "../arguments.js";
 import { ignore } from "../async.js";
 import type { Client } from "../client.js";
-import { invalid, OutcomeUnknownError, PermissionDeniedError, UnavailableError } from "../errors.js";
+import { invalid, NotFoundError, OutcomeUnknownError, PermissionDeniedError, UnavailableError } from "../errors.js";
 import { encodeSettings, type QueueSettings } from "../queue.js";
 import type { Declaration } from "../transport/declared-queues.js";
 import type { Wire } from "../wire.js";
 import { retryStart } from "../worker/startup.js";
 import { hash } from "./build.js";
-import { type Manifest, Release } from "./release.js";
+import { isEmpty, type Manifest, Release } from "./release.js";
 
-/** Every language declares a task's queue with this, so that their declarations do not undo each other. */
+/** Every language creates a task's queue with this. */
 const RESULT_TTL_MS = 3_600_000;
 
 export const DECLARATION_OPTIONS = ["queues", "application", "release", "complete"];
 
 export interface DeclarationOptions {
-  /** The settings to declare each queue with. Results are kept for an hour unless `resultTtlMs` is given, or `null`. */
+  /**
+   * The settings to declare each queue with. A queue that is created keeps results for an hour unless `resultTtlMs` is
+   * given, or `null`. In a queue that exists, only the given settings change.
+   */
   queues?: Record<string, QueueSettings> | undefined;
   /**
    * Names this program. When a new release omits a schedule or a queue setting, the schedule is then paused and the
@@ -48,6 +51,8 @@ export class Declarations {
   readonly #settings: Map<string, QueueSettings>;
   readonly #tasks: ReadonlyMap<string, { queue: string }>;
   readonly #queues = new Map<string, Declaration>();
+  /** By queue, what its last declaration has lacked the permission for. */
+  readonly #denials = new Map<string, string>();
 
   /** `tasks` will hold the tasks that have a handler. */
   constructor(client: Client, options: DeclarationOptions, tasks: ReadonlyMap<string, { queue: string }>) {
@@ -65,7 +70,13 @@ export class Declarations {
   /** Declares everything for a worker. Call the returned function when the worker has ended. */
   async start(served: readonly string[], signal: AbortSignal): Promise<() => void> {
     const warn = (error: Error) => this.#client.context.transport.warn(error.message);
-    const release = new Release(this.#client, await this.#manifest(served, this.#complete), warn);
+    const manifest = await this.#manifest(served, this.#complete);
+    const createQueues = async () => {
+      await manifest.createQueues();
+      for (const denial of this.#denials.values()) this.#client.context.transport.warn(denial);
+      this.#denials.clear();
+    };
+    const release = new Release(this.#client, { ...manifest, createQueues }, warn);
     await retryStart(this.#client.context.transport, signal, () => release.start(signal));
     return release.watch();
   }
@@ -85,7 +96,8 @@ export class Declarations {
     const known = this.#queues.get(name);
     if (known) return known;
     const queue = this.#client.queue(name);
-    const { resultTtlMs = RESULT_TTL_MS, ...settings } = this.#settings.get(name) ?? {};
+    const settings = this.#settings.get(name) ?? {};
+    const { resultTtlMs = RESULT_TTL_MS } = settings;
     let declared: Promise<void> | undefined;
     const forget = () => {
       declared = undefined;
@@ -95,11 +107,24 @@ export class Declarations {
     const declare = async () => {
       // Closing the client must wait for the jobs that wait for their queue.
       resources.add(settled);
+      let isMissing = false;
       try {
-        await queue.declare({ ...settings, resultTtlMs });
+        // The cluster applies a declaration to a queue that exists too, so the default is sent only for a new one.
+        await queue.info().catch((error) => {
+          isMissing = error instanceof NotFoundError;
+          // The declaration's own error names the permission that it needs.
+          if (!isMissing && !(error instanceof PermissionDeniedError)) throw error;
+        });
+        await queue.declare(isMissing ? { ...settings, resultTtlMs } : settings);
       } catch (error) {
         // A user without the permission can still use a queue that exists.
-        if (error instanceof PermissionDeniedError) return;
+        if (error instanceof PermissionDeniedError) {
+          const problem = isMissing
+            ? `cannot create queue ${name}`
+            : `cannot declare the settings of queue ${name}, so it is used as it is`;
+          if (isMissing || !isEmpty(settings)) this.#denials.set(name, `${problem}: ${error.problem?.detail}`);
+          return;
+        }
         forget();
         // Whatever has become of the declaration, no job was sent.
         throw error instanceof OutcomeUnknownError ? new UnavailableError(error.message, error) : error;

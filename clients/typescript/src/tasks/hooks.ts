@@ -5,6 +5,7 @@ import { ignore } from "../async.js";
 import { invalid } from "../errors.js";
 import type { Job } from "../worker/job.js";
 import { describe } from "../worker/verdicts.js";
+import { scoped } from "./keys.js";
 
 /** One attempt of a task, as hooks see it. All hooks of an attempt get the same object. */
 export interface TaskRun {
@@ -28,13 +29,15 @@ export type TaskHook = (run: TaskRun) => unknown;
 /** It must call `next` once, which runs the task and settles with its result or its error. */
 export type AroundHook = (run: TaskRun, next: () => Promise<unknown>) => unknown;
 /**
- * It may change `headers`, and must be synchronous so that jobs keep their order. Calls with one `idempotencyKey` must
- * get the same headers, except for `traceparent` and `tracestate`.
+ * It may change `headers`, and must be synchronous so that jobs keep their order. These headers do not distinguish calls
+ * that share a unique or an idempotency key; a {@link ScopeHook} does.
  */
 export type EnqueueHook = (
   call: { name: string; queue: string; input: unknown; idempotencyKey: string | undefined },
   headers: Record<string, string>,
 ) => void;
+/** Returns the caller's scope for keys, such as its tenant, or `undefined` or `null` for none. It must be synchronous. */
+export type ScopeHook = () => string | undefined | null;
 
 interface Signatures {
   beforeTask: TaskHook;
@@ -42,6 +45,7 @@ interface Signatures {
   afterTask: TaskHook;
   onFailure: TaskHook;
   beforeEnqueue: EnqueueHook;
+  keyScope: ScopeHook;
   onProcessStart: () => unknown;
   onProcessStop: () => unknown;
 }
@@ -52,9 +56,12 @@ const PARAMETERS: Record<keyof Signatures, string[]> = {
   afterTask: ["run"],
   onFailure: ["run"],
   beforeEnqueue: ["call", "headers"],
+  keyScope: [],
   onProcessStart: [],
   onProcessStop: [],
 };
+
+const KEY_CHARACTERS_MAX = 255;
 
 const nameOf = (kind: string, { name }: { name: string }) => `the ${kind} hook${name ? ` ${show(name)}` : ""}`;
 
@@ -67,6 +74,7 @@ export class Hooks {
     afterTask: [],
     onFailure: [],
     beforeEnqueue: [],
+    keyScope: [],
     onProcessStart: [],
     onProcessStop: [],
   };
@@ -81,13 +89,36 @@ export class Hooks {
     }
     const type = hook.constructor.name;
     if (type.includes("Generator")) throw invalid(`${nameOf(kind, hook)} must not be a generator`);
-    if (kind === "beforeEnqueue" && type === "AsyncFunction") throw invalid(`${nameOf(kind, hook)} must not be async`);
+    const isSynchronous = kind === "beforeEnqueue" || kind === "keyScope";
+    if (isSynchronous && type === "AsyncFunction") throw invalid(`${nameOf(kind, hook)} must not be async`);
+    if (kind === "keyScope" && this.#hooks.keyScope.length > 0) {
+      throw invalid("there is already a keyScope hook; combine the scopes in one function");
+    }
     this.watchesRuns ||= parameters[0] === "run";
     this.#hooks[kind].push(hook);
   }
 
   beforeEnqueue(...args: Parameters<EnqueueHook>): void {
     for (const hook of this.#hooks.beforeEnqueue) hook(...args);
+  }
+
+  /** Returns the caller's scope for keys. */
+  scope(): string | undefined {
+    const [hook] = this.#hooks.keyScope;
+    const scope = hook?.() ?? undefined;
+    if (!hook || scope === undefined || (typeof scope === "string" && /^\P{Cs}+$/u.test(scope))) return scope;
+    throw invalid(`${nameOf("keyScope", hook)} must return a non-empty string or undefined, not ${show(scope)}`);
+  }
+
+  /** Returns `options` with their idempotency key in the caller's scope. The send rejects a key that is not valid. */
+  withScopedKey<T extends { idempotencyKey?: string | undefined }>(options: T): T {
+    const key = options?.idempotencyKey;
+    const scope = typeof key === "string" && key ? this.scope() : undefined;
+    if (scope === undefined) return options;
+    const idempotencyKey = scoped(scope, key as string);
+    if (idempotencyKey.length <= KEY_CHARACTERS_MAX) return { ...options, idempotencyKey };
+    const size = `${idempotencyKey.length} characters with its scope ${show(scope)}`;
+    throw invalid(`the idempotencyKey has ${size}, and the limit is ${KEY_CHARACTERS_MAX}; shorten one of them`);
   }
 
   async start(): Promise<void> {

@@ -153,7 +153,7 @@ export class Release {
     for (const [name, settings] of queues) {
       if (!defaults && isEmpty(settings)) continue;
       await this.#put(path, "queue", name, { settings, defaults }).catch((error) => {
-        // A user without the permission can still use a queue that exists.
+        // `createQueues` has reported that this user cannot manage the queue.
         if (!(error instanceof PermissionDeniedError)) throw error;
       });
     }
@@ -204,6 +204,6 @@ export class Release {
   }
 }
 
-function isEmpty(settings: object): boolean {
+export function isEmpty(settings: object): boolean {
   return Object.values(settings).every((value) => value === undefined);
 }

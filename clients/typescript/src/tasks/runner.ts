@@ -23,7 +23,10 @@ const LIMIT_CACHE_MS = 10_000;
 export interface TaskOptions<Input = never> extends JobPolicy, UniquenessOptions<Input> {
   /** Default: `default`. */
   queue?: string | undefined;
-  /** Workers decline its jobs in any other queue, so the permission to send to one of those does not reach it. */
+  /**
+   * Workers decline its jobs in any other queue, so the permission to send to one of those does not reach it. Default:
+   * that of `Tasks`.
+   */
   ownQueueOnly?: boolean | undefined;
   /** Its handler may return the handle of a flow. A step that follows it then waits for that flow too. */
   returnsFlow?: boolean | undefined;

@@ -2,10 +2,18 @@ import { checkOptions, show } from "../arguments.js";
 import { abortable, ignore } from "../async.js";
 import { hasCode, invalid } from "../errors.js";
 import { type Binding, Flow, type Step } from "../flows/flow.js";
-import type { FlowHandle } from "../flows/handle.js";
-import { decodeResult } from "../flows/results.js";
+import { type FlowHandle, TaskJobHandle } from "../flows/handle.js";
+import {
+  CONTINUES_HEADER,
+  dropRelations,
+  mayContinue,
+  PARENT_HEADER,
+  parentReference,
+  referenceTo,
+  runningJob,
+} from "../flows/running.js";
 import type { Context } from "../handle.js";
-import { JobHandle } from "../job-handle.js";
+import type { JobHandle } from "../job-handle.js";
 import {
   encode,
   MESSAGE_OPTIONS,
@@ -18,6 +26,7 @@ import { payloadToJson } from "../payload.js";
 import { DECLARATION, type Declaration } from "../transport/declared-queues.js";
 import type { Hooks } from "./hooks.js";
 import type { Jsonified } from "./json.js";
+import { ignoreAdded } from "./keys.js";
 import { type Schema, validate } from "./schema.js";
 import { resolveUniqueness, UNIQUENESS_OPTIONS, type UniquenessOptions } from "./uniqueness.js";
 
@@ -39,7 +48,7 @@ export interface PrepareOptions
   debounce?: false | undefined;
 }
 
-/** Options of a step of a flow. Its delay and its TTL count from when the flow is sent. */
+/** Options of a step of a flow. Its delay and its TTL start when it stops waiting; below feature level 4, at the send. */
 export type StepOptions = PrepareOptions;
 
 /** What a task's result is after its trip through JSON, where `undefined` becomes `null`, and a `Date` a string. */
@@ -166,7 +175,7 @@ export class Task<Input = Record<string, unknown>, Result = unknown> {
 
   /** Returns a handle for a job of this task by its id, for example in another process. */
   job(id: number, { queue = this.queue }: { queue?: string | undefined } = {}): JobHandle<Returned<Result>> {
-    return new JobHandle(this.#context.transport, queue, id, decodeResult<Returned<Result>>);
+    return new TaskJobHandle(this.#context.transport, queue, id);
   }
 
   /** @internal Returns the payload for `input`. */
@@ -184,7 +193,9 @@ export class Task<Input = Record<string, unknown>, Result = unknown> {
 
   /** @internal */
   messageOptions<T extends { headers?: Record<string, string> | undefined }>(options: T): T {
-    return { ...options, contentType: "application/json", headers: { ...options.headers, task: this.name } };
+    const headers = { ...options.headers, task: this.name };
+    dropRelations(headers);
+    return { ...options, contentType: "application/json", headers };
   }
 
   #step(input: unknown, binding: Binding | undefined, options: StepOptions = {}): Step {
@@ -225,8 +236,18 @@ export class Task<Input = Record<string, unknown>, Result = unknown> {
     // In Node 20, adding properties to a spread copy of options takes 3 µs, a sixth of an enqueue.
     const headers: Record<string, string> = Object.assign({}, options.headers);
     this.#definition.hooks.beforeEnqueue({ name: this.name, queue, input, idempotencyKey }, headers);
+    dropRelations(headers);
+    if (idempotencyKey !== undefined) ignoreAdded(headers, options.headers);
     headers.task = this.name;
     return Object.assign({}, options, { contentType: "application/json", headers });
+  }
+
+  /**
+   * Below feature level 4, the header keeps two jobs from sending the same idempotency key. So such a call has it only if
+   * it could be merged into the running job, or into one that has continued with that.
+   */
+  #needsParent(running: Record<string, string>, { idempotencyKey }: EnqueueOptions<never>): boolean {
+    return idempotencyKey === undefined || running.task === this.name || CONTINUES_HEADER in running;
   }
 
   #declarationOf(queue: string): Declaration {
@@ -237,19 +258,35 @@ export class Task<Input = Record<string, unknown>, Result = unknown> {
   async #enqueue(queue: string, input: unknown, options: EnqueueOptions<never>): Promise<JobHandle<Returned<Result>>> {
     const { transport, producer } = this.#context;
     const declaration = this.#declarationOf(queue);
-    const sendOptions = this.#jobOptions(queue, input, options, options.idempotencyKey) as SendOptions;
+    const own = this.#definition;
+    const keyed = own.hooks.withScopedKey(options);
+    const sendOptions = this.#jobOptions(queue, input, keyed, keyed.idempotencyKey) as SendOptions;
+    const hasUniqueness = (options.unique ?? options.debounce ?? own.unique ?? own.debounce) !== undefined;
+    const isMerged = (options.unique ?? own.unique) || (options.debounce ?? own.debounce);
+    // The hook must run before the first `await`, in case the application keeps its tenant in a plain variable.
+    const scope = isMerged ? own.hooks.scope() : undefined;
+    const parent = isMerged ? runningJob(transport) : undefined;
+    if (parent && this.#needsParent(parent.lease.message.headers, options)) {
+      const headers = sendOptions.headers as Record<string, string>;
+      headers[PARENT_HEADER] = parentReference(parent);
+      // A debounced job must not be replaced before the ack that names it.
+      if (mayContinue(parent, transport)) headers[CONTINUES_HEADER] = referenceTo(parent);
+    }
     const payload = this.encode(input);
     const checking = this.check(payload);
     // Concurrent calls keep their order, unless a schema is asynchronous.
     if (checking instanceof Promise) await checking;
-    const own = this.#definition;
-    if ((options.unique ?? options.debounce ?? own.unique ?? own.debounce) !== undefined) {
-      Object.assign(sendOptions, resolveUniqueness(this.name, own, options, input ?? {}, payload));
+    if (hasUniqueness) {
+      Object.assign(sendOptions, resolveUniqueness(this.name, own, options, input ?? {}, payload, scope));
     }
     await abortable(declaration.ensure(), options.signal);
     try {
       const ack = await producer.send({ queue }, payload, sendOptions);
-      return new JobHandle(transport, queue, ack.id, decodeResult<Returned<Result>>, ack);
+      if (ack.merged && ack.id === parent?.lease.message.message_id) {
+        const advice = 'a job gets a next run with its own key from feature level 4; until then, use until: "started"';
+        transport.warn(`a call of task ${show(this.name)} was merged into the job that enqueued it: ${advice}`);
+      }
+      return new TaskJobHandle(transport, queue, ack.id, ack);
     } catch (error) {
       if (hasCode(error, "no_such_queue")) declaration.forget();
       throw error;

@@ -3,8 +3,10 @@ import { ignore } from "../async.js";
 import type { Client } from "../client.js";
 import { invalid } from "../errors.js";
 import type { Flow } from "../flows/flow.js";
-import { FlowHandle, parseFlowId } from "../flows/handle.js";
+import { FlowHandle, lastJobOf } from "../flows/handle.js";
 import { type FlowOptions, sendFlow } from "../flows/send.js";
+import type { JobHandle } from "../job-handle.js";
+import type { JobRef } from "../jobs/relations.js";
 import { encodeSchedule, type ScheduleDefinition, type ScheduleOptions } from "../schedule.js";
 import type { Handler, Run } from "../worker/job.js";
 import type { WorkerOptions } from "../worker/options.js";
@@ -12,14 +14,20 @@ import { checkPolicy, POLICY_OPTIONS } from "../worker/policy.js";
 import { Worker } from "../worker/worker.js";
 import { buildOf } from "./build.js";
 import { DECLARATION_OPTIONS, type DeclarationOptions, Declarations } from "./declarations.js";
-import { type AroundHook, type EnqueueHook, Hooks, type TaskHook } from "./hooks.js";
+import { type AroundHook, type EnqueueHook, Hooks, type ScopeHook, type TaskHook } from "./hooks.js";
 import type { SurvivesJson } from "./json.js";
 import { complete, type Implementation, Runner, type TaskHandler, type TaskOptions } from "./runner.js";
 import type { Schema } from "./schema.js";
 import { type PrepareOptions, Task } from "./task.js";
 import { checkUniqueness, UNIQUENESS_OPTIONS } from "./uniqueness.js";
 
-export interface TasksOptions extends DeclarationOptions {}
+export interface TasksOptions extends DeclarationOptions {
+  /**
+   * Workers decline a task's jobs in any queue but its own, so the permission to send to one queue does not reach the
+   * tasks of another. A task can override this. Default: false.
+   */
+  ownQueueOnly?: boolean | undefined;
+}
 
 export interface TaskWorkerOptions extends WorkerOptions {
   /** The queues to serve. Default: those of all tasks that have a handler. */
@@ -44,10 +52,13 @@ export class Tasks {
   readonly #names = new Set<string>();
   readonly #implementations = new Map<string, Implementation>();
   readonly #declarations: Declarations;
+  readonly #ownQueueOnly: boolean | undefined;
 
   constructor(client: Client, options: TasksOptions = {}) {
     if (!client?.context) throw invalid(`Tasks needs the client that connect() returns, but got ${show(client)}`);
-    checkOptions("Tasks", options, DECLARATION_OPTIONS);
+    checkOptions("Tasks", options, [...DECLARATION_OPTIONS, "ownQueueOnly"]);
+    checkType("ownQueueOnly", options.ownQueueOnly, "boolean");
+    this.#ownQueueOnly = options.ownQueueOnly;
     this.#client = client;
     this.#declarations = new Declarations(client, options, this.#implementations);
     this.#configured = Object.keys(options.queues ?? {});
@@ -89,8 +100,9 @@ export class Tasks {
     checkPolicy(what, options);
     checkType(`ownQueueOnly of ${what}`, options.ownQueueOnly, "boolean");
     if (typeof handler !== "function") throw invalid(`the handler of ${what} must be a function`);
-    const task = this.#define<Record<string, unknown>, unknown>(name, options);
-    this.#implementations.set(name, { ...options, name, queue: task.queue, handler });
+    const { ownQueueOnly = this.#ownQueueOnly } = options;
+    const task = this.#define<Record<string, unknown>, unknown>(name, { ...options, ownQueueOnly });
+    this.#implementations.set(name, { ...options, ownQueueOnly, name, queue: task.queue, handler });
     return task;
   }
 
@@ -129,23 +141,29 @@ export class Tasks {
   }
 
   /**
-   * Sends a chain, a group or a chord, and resolves when all of its jobs are durable. The first may start before that.
-   * A task with `returnsFlow` can return the handle, which makes the flow's result that of its own job.
+   * Sends a chain, a group or a chord, and resolves when all of its jobs are durable. None starts before that.
+   * A task with `returnsFlow` can return the handle, which makes the flow's result that of its own job. Each flow that
+   * such a task sends is stored once for all of its attempts, and belongs to the job: its sender may read and cancel
+   * the flow, and cancelling the running job cancels it.
    *
    * ```ts
    * const flow = await tasks.enqueue(chord([square.call({ n: 2 }), square.call({ n: 3 })], sum.receive("numbers")));
    * await flow.result(); // 13
    * ```
    *
-   * @throws {@link RejectedError} if nothing was stored, and {@link FlowIncompleteError} if a part was.
+   * @throws {@link RejectedError} if a job was not stored, or {@link FlowIncompleteError} if the flow already had its id.
+   * Without an `idempotencyKey` that could complete the flow, the jobs that were stored are then cancelled.
    */
-  enqueue<Result>(flow: Flow<unknown, Result>, options: FlowOptions = {}): Promise<FlowHandle<Result>> {
-    return sendFlow(this.#client.context, flow, options, (queue) => this.#register(queue));
+  async enqueue<Result>(flow: Flow<unknown, Result>, options: FlowOptions = {}): Promise<FlowHandle<Result>> {
+    return sendFlow(this.#client.context, flow, this.#hooks.withScopedKey(options), (queue) => this.#register(queue));
   }
 
-  /** Returns a handle for a flow by its `id`, for example in another process. */
-  flow<Result = unknown>(id: string): FlowHandle<Result> {
-    return new FlowHandle(this.#client.context.transport, parseFlowId(id));
+  /**
+   * Returns a handle for a flow by its `id`, for example in another process, or for a job and the flow that it returns.
+   * It does not contact the cluster.
+   */
+  flow<Result = unknown>(id: string | JobHandle<Result> | JobRef): FlowHandle<Result> {
+    return new FlowHandle(this.#client.context.transport, lastJobOf(id));
   }
 
   /** Makes every send of the client declare this queue first. */
@@ -178,6 +196,17 @@ export class Tasks {
   /** Adds a hook that can add headers to each job in `enqueue` and `prepare`, which throw its errors. */
   beforeEnqueue(hook: EnqueueHook): void {
     this.#hooks.add("beforeEnqueue", hook);
+  }
+
+  /**
+   * Puts the unique, debounce and idempotency keys of all tasks and flows into the scope that `hook` returns. Calls in
+   * different scopes, such as those of two tenants, are never merged, replaced or taken for duplicates. It runs in the
+   * caller of `enqueue`, which throws its errors. The scope counts towards the length of an idempotency key.
+   *
+   * @throws {@link InvalidArgumentError} if there is such a hook already.
+   */
+  keyScope(hook: ScopeHook): void {
+    this.#hooks.add("keyScope", hook);
   }
 
   /** Adds a hook that runs before a worker takes jobs. An error in it ends the worker. */
@@ -246,6 +275,7 @@ export class Tasks {
     const handlers = Object.fromEntries(names.map((name) => [name, handler]));
     return new Worker(this.#client.context.transport, handlers, options, {
       complete,
+      tasks: [...this.#implementations.keys()].sort(),
       policyOf: ({ message }) =>
         this.#implementations.get(message.headers.task ?? message.headers["default-task"] ?? ""),
       prepare: async (signal, defer) => {

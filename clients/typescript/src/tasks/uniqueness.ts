@@ -10,6 +10,7 @@ import {
   type RelationOptions,
   type Unique,
 } from "../jobs/relations.js";
+import { scoped } from "./keys.js";
 
 interface Keyed<Input> {
   /** Which jobs of the task count as the same. Default: those with equal arguments. */
@@ -42,6 +43,7 @@ export function resolveUniqueness(
   call: UniquenessOptions,
   input: unknown,
   payload: string,
+  scope: string | undefined,
 ): Pick<RelationOptions, "unique" | "debounce"> {
   const unique = inherit(call.debounce ? undefined : own.unique, call.unique);
   const debounce = inherit(call.unique ? undefined : own.debounce, call.debounce);
@@ -49,7 +51,7 @@ export function resolveUniqueness(
   const withKey = (options: Keyed<never>) => {
     const { key = sortedJson(JSON.parse(payload)) } = options;
     const text = checkKey(`task ${show(task)}`, typeof key === "function" ? key(input as never) : key);
-    return { ...options, key: `${task}\n${text}` };
+    return { ...options, key: scoped(scope, `${task}\n${text}`) };
   };
   return {
     unique: unique ? withKey(unique === true ? {} : unique) : undefined,
@@ -62,7 +64,7 @@ function inherit<T>(own: T, call: T): T {
   return call && typeof call === "object" && typeof own === "object" ? { ...own, ...call } : call;
 }
 
-/** Writes compact JSON with sorted keys. A sorted object would not do, because it lists integer keys first. */
+/** Writes JSON by RFC 8785. A sorted object would not do, because it lists integer keys first. */
 function sortedJson(value: unknown): string {
   if (typeof value !== "object" || value === null) return JSON.stringify(value);
   if (Array.isArray(value)) return `[${value.map(sortedJson).join()}]`;

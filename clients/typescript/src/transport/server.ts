@@ -124,6 +124,11 @@ export class Server {
   #foreign(action: string, status: number, answer: string): RestanteError {
     const message = `${action}: ${this.url} answered ${answer}`;
     if (status === 413) return new InvalidArgumentError(message, { code: "too_large" });
+    if (status === 400 && answer.includes("plain text on a TLS port")) {
+      // The cause has a code like those of Node's own TLS failures.
+      const options = { code: "wrong_address", cause: { code: "ERR_TLS_REQUIRED" } };
+      return new RejectedError(`${action}: the server requires TLS`, options);
+    }
     return new RejectedError(`${message}, which is not from Restante; check the address`, { code: "wrong_address" });
   }
 }

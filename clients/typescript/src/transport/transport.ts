@@ -31,6 +31,13 @@ const WATCH_MS = 1000;
 const UPLOAD_RATE = 100;
 /** Attempts in a row that must find another cluster before a call fails. A load balancer may lead to both. */
 const WRONG_CLUSTER_ATTEMPTS = 8;
+/** Node's codes for a certificate that is not accepted, and for a failed TLS handshake. */
+const TLS_CODE = /CERT|^UNABLE_TO_|^ERR_(TLS|SSL)_|^EPROTO$/;
+const TLS_SETTINGS =
+  "Check RESTANTE_CA, RESTANTE_CERT, RESTANTE_CERT_KEY and RESTANTE_TLS, or the option tls of connect";
+
+export const LOG_LEVELS = ["debug", "info", "warning", "error"] as const;
+export type LogLevel = (typeof LOG_LEVELS)[number];
 
 export type Query = Record<string, string | number | boolean | undefined>;
 
@@ -74,6 +81,12 @@ export function isTransient(error: unknown): boolean {
 /** Like `isTransient`, for the error of a whole call, whose attempts may have reached no server. */
 export function isOutage(error: unknown): boolean {
   return isTransient(error) || hasCode(error, "unavailable");
+}
+
+/** A server with such a failure counts as unavailable, but waiting does not correct TLS settings. */
+export function isTlsFailure(error: unknown): boolean {
+  const { code, cause } = error as { code?: unknown; cause?: unknown };
+  return TLS_CODE.test(String(code)) || (Boolean(cause) && isTlsFailure(cause));
 }
 
 export class Transport {
@@ -132,8 +145,13 @@ export class Transport {
     this.network.close();
   }
 
+  /** `restante-worker` replaces this, to write the lines of all levels in its own format. */
+  log = (level: LogLevel, message: string): void => {
+    if (level === "warning" || level === "error") this.settings.logger.warn(`restante: ${message}`);
+  };
+
   warn(message: string): void {
-    this.settings.logger.warn(`restante: ${message}`);
+    this.log("warning", message);
   }
 
   /** Makes a request, and returns the JSON of its response. */
@@ -321,6 +339,7 @@ function summarize(action: string, last: unknown, failures: Map<Server, unknown>
     return `${server.url}: ${messageOf(error).replace(`${action}: `, "")}`;
   });
   const problem = last instanceof RestanteError ? last.problem : undefined;
-  const message = `${action}: no server is available (${causes.join("; ")})`;
+  const advice = [...failures.values()].some(isTlsFailure) ? `. ${TLS_SETTINGS}` : "";
+  const message = `${action}: no server is available (${causes.join("; ")})${advice}`;
   return new UnavailableError(message, { code: "unavailable", problem, cause: last });
 }

@@ -1,4 +1,4 @@
-import { checkInteger, show } from "../arguments.js";
+import { checkInteger } from "../arguments.js";
 import { backoff, sleep } from "../async.js";
 import { asUnknown, isFull, LeaseEndedError, OutcomeUnknownError, RestanteError } from "../errors.js";
 import { type Dependency, readDependencies } from "../jobs/info.js";
@@ -103,8 +103,10 @@ export class Run implements JobContext, Owner {
 
   get name(): string {
     const { message_id, headers } = this.lease.message;
-    const task = headers.task === undefined ? "" : ` (task ${show(headers.task)})`;
-    return `job ${message_id}${task} of queue ${show(this.source.consumer.queue)}`;
+    const job = `job ${message_id} of queue ${this.source.consumer.queue}`;
+    const task = headers.task ?? headers["default-task"];
+    // Any sender chooses the header, which must not add lines to a log.
+    return task === undefined ? job : `task ${task.slice(0, 200).replace(/\p{Cc}/gu, "?")} (${job})`;
   }
 
   /** The settlement for a handler that has thrown `error`. */

@@ -5,7 +5,7 @@ import type { Job } from "./job.js";
 import { PREFETCH_MAX } from "./scheduler.js";
 
 export const KILL_AFTER_MS = 5000;
-const WEIGHT_MAX = 1000;
+export const WEIGHT_MAX = 1000;
 const BUILD_BYTES_MAX = 255;
 
 /** Options of a worker. */

@@ -25,6 +25,9 @@ export interface Controls {
   transport: Transport;
   /** The parameters with which the worker's consumers attach. */
   query: Query;
+  queues: string[];
+  /** The names of its tasks, if it has any. */
+  tasks: string[];
   isAttached(): boolean;
   /** The tokens of the leases whose settlement the cluster has not confirmed. */
   unconfirmed(): string[];

@@ -1,12 +1,12 @@
 import { show } from "../arguments.js";
 import { abortable, deferred, ignore, onAbort } from "../async.js";
 import { invalid } from "../errors.js";
-import type { Query, Transport } from "../transport/transport.js";
+import type { LogLevel, Query, Transport } from "../transport/transport.js";
 import { Consumer } from "./consumer.js";
 import { type Handler, Job, type Run } from "./job.js";
 import type { Lease } from "./leases.js";
 import { checkWorkerOptions, KILL_AFTER_MS, type WorkerOptions } from "./options.js";
-import type { JobPolicy } from "./policy.js";
+import { type JobPolicy, judge } from "./policy.js";
 import { Lane, Scheduler } from "./scheduler.js";
 import { retryStart } from "./startup.js";
 import type { Controls, Supervision } from "./supervision.js";
@@ -38,6 +38,7 @@ export interface Extension {
   /** The settlement for a handler that has returned `result`. */
   complete?(result: unknown, run: Run): Settlement;
   policyOf?(lease: Lease): JobPolicy | undefined;
+  tasks?: string[];
 }
 
 /**
@@ -163,6 +164,8 @@ export class Worker {
     return {
       transport: this.#transport,
       query: this.#query,
+      queues: this.#scheduler.lanes.map((lane) => lane.source.consumer.queue),
+      tasks: this.#extension.tasks ?? [],
       isAttached: () => this.#isAttached(),
       unconfirmed: () => this.#scheduler.lanes.flatMap((lane) => lane.source.consumer.leases.unconfirmed),
       retire: () => this.#retire(),
@@ -284,6 +287,8 @@ export class Worker {
         if (run.interruptedAt !== undefined) {
           this.#enforce(run, now - run.interruptedAt);
         } else if (now >= this.#shutdownAt) {
+          if (this.#supervision && !run.isSettled)
+            this.#transport.warn(`interrupting ${run.name}, which is still running`);
           const outcome = giveUp(run.lease.startsOnce, "its worker has stopped");
           run.interrupt("shutdown", "has outlasted the shutdown of its worker", outcome);
         } else if (run.timeoutMs !== undefined && now >= run.started + run.timeoutMs && !run.sending) {
@@ -298,7 +303,13 @@ export class Worker {
   #timeOut(run: Run): void {
     const reason = `timed out after ${run.timeoutMs} ms`;
     run.interrupt("timed_out", reason, run.failedAttempt(reason));
-    if (!run.isSettled && !run.verdict) void this.#report(run, run.interruption, reason);
+    if (run.isSettled || run.verdict) return;
+    void this.#report(
+      run,
+      run.interruption,
+      "warning",
+      `was interrupted in attempt ${run.lease.message.attempt}: timed_out`,
+    );
   }
 
   /** Deals with a job that still runs `elapsed` milliseconds after its interruption. */
@@ -309,9 +320,10 @@ export class Worker {
     if (run.subprocesses && elapsed < killAfterMs + REAP_MS) return;
     run.isHung = true;
     const effect = this.#supervision
-      ? "its process is replaced"
+      ? "replacing this process"
       : "it keeps its lease until it ends or the process exits. Use restante-worker to have such a process replaced";
-    this.#transport.warn(`${run.interruption?.message}, and its handler ignores the signal; ${effect}`);
+    const problem = `still runs ${killAfterMs / 1000} s after its interruption (${run.interruption?.code})`;
+    this.#transport.log("error", `${run.name} ${problem}; ${effect}`);
     if (this.#supervision) this.stop();
   }
 
@@ -364,21 +376,26 @@ export class Worker {
   /** Reports what a handler has thrown, and returns the settlement for it. */
   #fail(run: Run, error: unknown): Settlement {
     const settlement = run.failure(error);
-    if (isFailure(settlement)) void this.#report(run, error, settlement.reason ?? "");
+    const { attempt, message_id } = run.lease.message;
+    if (isFailure(settlement)) {
+      const how = judge(run.policy, error).action === "retry" ? `in attempt ${attempt}` : "permanently";
+      void this.#report(run, error, "error", `failed ${how}\n${settlement.reason}`);
+    }
     if (settlement.action !== "decline") return settlement;
     // A declined job does not count towards `maxJobs`.
     if (!this.#isRetiring) this.#scheduler.toStart++;
     if (run.started >= this.#logsDeclineFrom) {
       this.#logsDeclineFrom = run.started + DECLINE_LOG_MS;
-      this.#transport.warn(`${run.name} is left to another worker: ${settlement.reason}`);
+      const { queue } = run.source.consumer;
+      this.#transport.warn(`leaving job ${message_id} of queue ${queue} to another worker: ${settlement.reason}`);
     }
     return { ...settlement, build: this.#options.build };
   }
 
-  async #report(run: Run, error: unknown, reason: string): Promise<void> {
+  async #report(run: Run, error: unknown, level: LogLevel, problem: string): Promise<void> {
     try {
       if (this.#options.onError) await this.#options.onError(error, new Job(run));
-      else this.#transport.warn(`attempt ${run.lease.message.attempt} of ${run.name} has failed: ${reason}`);
+      else this.#transport.log(level, `${run.name} ${problem}`);
     } catch (error) {
       this.#transport.warn(`onError has failed: ${error}`);
     }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, TypeAlias
@@ -22,7 +23,8 @@ class Enqueuer(Handle):
     """Sends to queues, and declares each before its first use.
 
     Args:
-        settings: The settings of each queue. A queue that is not listed gets `defaults`.
+        settings: The settings that the application gives for each queue.
+        defaults: Further settings for a queue that does not exist yet.
         declared: The queues that need no declaration any more. Both APIs share this set.
     """
 
@@ -34,16 +36,31 @@ class Enqueuer(Handle):
         self._defaults = defaults
         self._declared = declared
 
-    async def declare(self, queue: str) -> None:
-        settings = self._settings.get(queue, self._defaults)
+    async def declare(self, queue: str, level: int = logging.INFO) -> None:
+        """Creates the queue, or applies its settings. If the user may not, that is logged at `level`."""
+        settings = self._settings.get(queue, {})
+        if dead_letters := settings.get("dead_letter_queue"):
+            with suppress(PermissionDeniedError):
+                await self._request("queue_create", dead_letters, await self.defaults_if_missing(dead_letters) or {})
+        defaults = await self.defaults_if_missing(queue)
         try:
-            if dead_letters := settings.get("dead_letter_queue"):
-                with suppress(PermissionDeniedError):
-                    await self._request("queue_create", dead_letters, {})
-            await self._request("queue_create", queue, settings)
+            await self._request("queue_create", queue, {**(defaults or {}), **settings})
         except PermissionDeniedError as error:
-            log.info("using queue %s as it is, because it cannot be declared: %s", queue, error)
+            if defaults is not None:
+                log.log(level, "cannot create queue %s: %s", queue, error)
+            elif settings:
+                log.log(level, "cannot declare the settings of queue %s, so it is used as it is: %s", queue, error)
         self._declared.add(queue)
+
+    async def defaults_if_missing(self, queue: str) -> QueueOptions | None:
+        """The cluster would apply them to a queue that exists too. A user who may not see a queue cannot create it."""
+        try:
+            await self._request("queue_info", queue)
+        except NotFoundError:
+            return self._defaults
+        except PermissionDeniedError:
+            pass
+        return None
 
     async def send(self, queue: str, message: _native.Message) -> Enqueued:
         if queue not in self._declared:

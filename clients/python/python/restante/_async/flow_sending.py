@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Protocol
 
 from .. import _errors, _native
-from .._errors import BatchError, NotFoundError, RestanteError
+from .._errors import BatchError, NotFoundError, RejectedError, RestanteError
 from .enqueuing import Enqueuer
 from .waiting import wait
 
@@ -18,10 +19,14 @@ class Node(Protocol):
     """One job of a flow."""
 
     queue: str
+    level: int
+    """Exceeds the level of each job that it names as a dependency, and is at least that of each job that it awaits."""
     id: int
     """0 until the job is stored."""
     last_member: int
     """The id of the job that was last sent as awaited by this one."""
+    is_former: bool
+    """Whether a client of release 0.3 has stored it."""
 
     @property
     def dependent(self) -> Node | None:
@@ -29,48 +34,89 @@ class Node(Protocol):
 
     def message(self) -> _native.Message: ...
 
+    def former_message(self) -> _native.Message:
+        """The message that release 0.3 sends for it."""
 
-async def send_flow(enqueuer: Enqueuer, rounds: Sequence[Sequence[Node]]) -> None:
-    """Sets the `id` of each node. One producer sends them all, so that the members of a group keep their order."""
+
+async def send_flow(enqueuer: Enqueuer, rounds: Sequence[Sequence[Node]], can_resume: bool) -> None:
+    """Sets the `id` of each node. One producer sends them all, so that the members of a group keep their order.
+
+    The last round is the one job that starts the flow. It is left out if the flow has failed or was cancelled by then.
+
+    Args:
+        can_resume: Whether the flow has an idempotency key. If not, a rejection cancels the jobs that were stored.
+    """
     queues = {node.queue for nodes in rounds for node in nodes}
     for queue in queues - enqueuer._declared:
         await enqueuer.declare(queue)
     producer = await enqueuer._run(lambda it: it.producer("anonymous"))
     try:
-        for nodes in rounds:
+        for nodes in rounds[:-1]:
             await _send_round(producer, [node for node in nodes if node.dependent is None or node.dependent.id])
-    except NotFoundError:
-        # A queue was deleted after its declaration.
-        enqueuer._declared -= queues
+        if all(node.id for nodes in rounds[:-1] for node in nodes):
+            await _send_round(producer, rounds[-1])
+    except RejectedError as error:
+        if isinstance(error, NotFoundError):
+            # A queue was deleted after its declaration.
+            enqueuer._declared -= queues
+        if not can_resume:
+            # The jobs that remain never start, and fail after their timeout.
+            with suppress(RestanteError):
+                await _cancel(enqueuer, rounds)
         raise
     finally:
         producer.close().detach()
 
 
 async def _send_round(producer: _native.Producer, nodes: Sequence[Node]) -> None:
+    outcomes = await _send_all(producer, nodes, lambda node: node.message())
+    # Release 0.3 sends no gate and fewer headers, so only its own message finds a job that it has stored.
+    if reused := [index for index, it in enumerate(outcomes) if getattr(it, "code", None) == "key_reused"]:
+        found = await _send_all(producer, [nodes[index] for index in reused], lambda node: node.former_message())
+        for index, outcome in zip(reused, found, strict=True):
+            outcomes[index] = outcome
+            nodes[index].is_former = isinstance(outcome, int)
+    for node, outcome in zip(nodes, outcomes, strict=True):
+        node.id = outcome if isinstance(outcome, int) else 0
+    for node, outcome in zip(nodes, outcomes, strict=True):
+        _check(node, outcome)
+
+
+async def _send_all(
+    producer: _native.Producer, nodes: Sequence[Node], encode: Callable[[Node], _native.Message]
+) -> list[int | RestanteError]:
+    """Returns the id or the error of each job."""
     batches = []
     for queue, run in itertools.groupby(nodes, lambda node: node.queue):
         while batch := list(itertools.islice(run, _BATCH_JOBS)):  # noqa: B031
-            batches.append((batch, await wait(producer.send_batch(("queue", queue), [it.message() for it in batch]))))
-    for batch, sent in batches:
-        outcomes: list[int | RestanteError]
+            batches.append(await wait(producer.send_batch(("queue", queue), list(map(encode, batch)))))
+    outcomes: list[int | RestanteError] = []
+    for sent in batches:
         try:
-            outcomes = [ack[0] for ack in await wait(sent.wait())]
+            outcomes += [ack[0] for ack in await wait(sent.wait())]
         except BatchError as error:
-            outcomes = [it if isinstance(it, RestanteError) else it.id for it in error.outcomes]
-        for node, outcome in zip(batch, outcomes, strict=True):
-            _record(node, outcome)
+            outcomes += [it if isinstance(it, RestanteError) else it.id for it in error.outcomes]
+    return outcomes
 
 
-def _record(node: Node, outcome: int | RestanteError) -> None:
+def _check(node: Node, outcome: int | RestanteError) -> None:
     if isinstance(outcome, RestanteError):
         # A job that expects no more has already failed or was cancelled, which the flow's handle reports.
         if outcome.code != "not_expecting":
             raise outcome
-        return
-    node.id = outcome
-    if dependent := node.dependent:
+    elif dependent := node.dependent:
         if node.id < dependent.last_member:
             problem = "some of its members were rejected, so resuming it would change the order of their results"
             raise _errors.build("rejected", "KeyReused", f"send the flow with a new idempotency key: {problem}", [])
         dependent.last_member = node.id
+
+
+async def _cancel(enqueuer: Enqueuer, rounds: Sequence[Sequence[Node]]) -> None:
+    """Cancels dependents first, because the end of a job could release one whose policy is "run"."""
+    batches: dict[tuple[int, int, str], list[int]] = {}
+    for number, nodes in enumerate(rounds):
+        for node in nodes:
+            if node.id:
+                batches.setdefault((-node.level, number, node.queue), []).append(node.id)
+    for (_, _, queue), ids in sorted(batches.items()):
+        await enqueuer._request("queue_change_jobs", queue, "cancel", ids)

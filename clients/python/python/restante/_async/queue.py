@@ -32,7 +32,8 @@ class Queue(Subscriber):
         `update` or by an operator lasts until the program declares another value for that setting. Settings that a
         task worker has declared for its release are left alone.
         """
-        return bool(await self._call("create", options))
+        defaults = await self._tasks._async_enqueuer.defaults_if_missing(self.name) if self._tasks else None
+        return bool(await self._call("create", {**(defaults or {}), **options}))
 
     async def update(self, **options: Unpack[QueueOptions]) -> None:
         """Changes all of the given settings, or none. They apply to the stored messages too."""

@@ -4,8 +4,21 @@ A job is first a row in the application's database, written in the application's
 committed rows with idempotency keys, and deletes each after its publish ack.
 """
 
+from .location import Execute, Location, outside_request
 from .records import RecordTopic
 from .relay import Relay
-from .table import Entry, Execute, OutboxStatus, Table, digest, new_row
+from .table import Entry, OutboxStatus, Table, digest, insert, new_row
 
-__all__ = ["Entry", "Execute", "OutboxStatus", "RecordTopic", "Relay", "Table", "digest", "new_row"]
+__all__ = [
+    "Entry",
+    "Execute",
+    "Location",
+    "OutboxStatus",
+    "RecordTopic",
+    "Relay",
+    "Table",
+    "digest",
+    "insert",
+    "new_row",
+    "outside_request",
+]

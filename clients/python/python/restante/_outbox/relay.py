@@ -8,6 +8,7 @@ is open while a relay waits for the cluster.
 from __future__ import annotations
 
 import atexit
+import dataclasses
 import threading
 import time
 from collections.abc import Callable
@@ -17,11 +18,12 @@ from .. import _background, _native
 from ..tasks import Tasks
 from .batch import Batch, log
 from .records import RecordTopic
-from .table import Table
+from .table import OutboxStatus, Table
 
 _POLL_SECONDS = 1.0
 _EXIT_SECONDS_MAX = 2.0
 _WARN_EVERY_SECONDS = 60.0
+_SEARCH_EVERY_SECONDS = 600.0
 
 
 class _State:
@@ -39,17 +41,25 @@ class Relay:
 
     Args:
         connect: Opens a database connection that only the calling thread uses.
+        recover: The name of the function with which the application's operator recovers stranded rows.
     """
 
     def __init__(
-        self, tasks: Tasks, connect: Callable[[], AbstractContextManager[Table]], records: RecordTopic | None
+        self,
+        tasks: Tasks,
+        connect: Callable[[], AbstractContextManager[Table]],
+        records: RecordTopic | None,
+        recover: str,
     ) -> None:
         self._tasks = tasks
         self._connect = connect
         self._records = records
         # By `_native.forks()`, because a child inherits the lock in any state, and not the thread.
         self._states: dict[int, _State] = {}
-        self._warn_at = 0.0
+        self._warn_at = self._search_at = 0.0
+        self._recover = recover
+        # The schemas of whose stranded rows this process has warned.
+        self._reported = set[str]()
 
     @property
     def _state(self) -> _State:
@@ -106,6 +116,13 @@ class Relay:
                 total += sent
             return total
 
+    def with_advice(self, status: OutboxStatus) -> OutboxStatus:
+        if not status.stranded:
+            return status
+        problem = f"jobs are stranded outside the outbox's schema ({sum(status.stranded.values())} in all)"
+        call = f"{self._recover}({list(status.stranded)!r})"
+        return dataclasses.replace(status, advice=f"{problem}; if they are this application's, send them with {call}")
+
     def _run(self, state: _State) -> None:
         while state.thread is threading.current_thread():
             try:
@@ -126,6 +143,12 @@ class Relay:
         with state.changed:
             was_woken = state.is_woken
             state.is_woken = False
+        if state.workers and time.monotonic() >= self._search_at:
+            self._search_at = time.monotonic() + _SEARCH_EVERY_SECONDS
+            status = self.with_advice(table.status())
+            if not self._reported.issuperset(status.stranded):
+                self._reported.update(status.stranded)
+                log.warning("%s", status.advice)
         last = table.last_id()
         sent = 0 if last is None else self._send_up_to(table, last)
         with state.changed:

@@ -16,15 +16,18 @@ import hashlib
 import json
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 import pydantic
 
 from .. import Message, _arguments, _native
+from .._errors import invalid
 from ..tasks import _spans
 from ..tasks._task import Call
+from .location import Execute, Location
 
 T = TypeVar("T")
 
@@ -35,9 +38,7 @@ _BACKOFF_SECONDS_MAX = 60
 # A pass has the database skip the rows of about this many blocked keys, and reads those of further ones.
 _BLOCKED_KEYS_MAX = 400
 _ERROR_CHARACTERS_MAX = 1000
-
-Execute: TypeAlias = Callable[[str, Mapping[str, Any]], Any]
-"""Runs a statement with parameters like `:name`. Returns the rows of a query, or else how many rows it has matched."""
+_SCOPE_HEADER = "idempotency-scope"
 
 
 class Transact(Protocol):
@@ -55,6 +56,11 @@ class OutboxStatus:
     """How many of them the cluster has rejected. The table's column `error` has the reasons."""
     oldest: timedelta | None
     """The age of the oldest one."""
+    stranded: Mapping[str, int] = field(default_factory=dict, hash=False)
+    """By schema, the jobs in other tables of the outbox's name, which the other attributes do not count. Release 0.3
+    wrote a tenant's jobs there, and no relay reads them."""
+    advice: str | None = None
+    """The call that gets the `stranded` jobs sent, if there are any."""
 
 
 class Entry(pydantic.BaseModel):
@@ -89,8 +95,12 @@ class Row(NamedTuple):
 
 def new_row(uid: str, call: Call[Any], record: dict[str, Any] | None) -> dict[str, Any]:
     """Returns the values to insert. Hooks and tracing add their headers now, in the caller's context."""
+    call = call._scoped()
     with _spans.messages([call]) as (message,):
         options = {**call._options, "headers": message.headers}
+    # The relays may log in as different users. The header is part of the row, so that a relay of 0.3 sends it too.
+    if all(name.lower() != _SCOPE_HEADER for name, _ in options["headers"]):
+        options["headers"].append((_SCOPE_HEADER, "queue"))
     for name in options.keys() & {"delay", "ttl", "debounce", "max_wait"}:
         options[name] = _arguments.seconds(options[name])
     key = options.pop("idempotency_key", None)
@@ -98,7 +108,8 @@ def new_row(uid: str, call: Call[Any], record: dict[str, Any] | None) -> dict[st
     # Two calls with the application's own key must make equal messages, so their delay stays relative.
     if key is None:
         key = f"outbox-{uid}"
-        if delay := options.pop("delay", None):
+        # The delay of a job with dependencies starts when they have ended.
+        if not options.get("depends_on") and (delay := options.pop("delay", None)):
             deliver_at = datetime.now(UTC) + timedelta(seconds=delay)
     entry = Entry(
         payload=call.payload.decode(),
@@ -123,6 +134,10 @@ def new_row(uid: str, call: Call[Any], record: dict[str, Any] | None) -> dict[st
     }
 
 
+def insert(execute: Execute, location: Location, row: Mapping[str, Any]) -> None:
+    execute(f"INSERT INTO {location} ({', '.join(row)}) VALUES (:{', :'.join(row)})", row)
+
+
 def digest(queue: str, key: str | bytes) -> str:
     return hashlib.sha256(queue.encode() + b"\0" + (key.encode() if isinstance(key, str) else key)).hexdigest()[:32]
 
@@ -142,14 +157,15 @@ def _has_key(keys: set[str]) -> tuple[str, dict[str, str]]:
 
 
 class _Taken(Exception):
-    """Another relay was faster."""
+    """Another process was faster."""
 
 
 class Table:
-    """The table with the quoted name `name`, through one connection."""
+    """A table, through one connection."""
 
-    def __init__(self, name: str, transact: Transact) -> None:
-        self._name = name
+    def __init__(self, location: Location, transact: Transact) -> None:
+        self._location = location
+        self._name = str(location)
         self._transact = transact
 
     def _run(self, statement: str, **parameters: object) -> Any:
@@ -160,8 +176,45 @@ class Table:
         return None if last is None else int(last)
 
     def status(self) -> OutboxStatus:
+        """Leaves the `advice` to `Relay.with_advice`."""
         ((waiting, rejected, created),) = self._run(f"SELECT COUNT(*), COUNT(error), MIN(created_ms) FROM {self._name}")
-        return OutboxStatus(waiting, rejected, timedelta(milliseconds=max(0, _now_ms() - created)) if waiting else None)
+        oldest = timedelta(milliseconds=max(0, _now_ms() - created)) if waiting else None
+        return OutboxStatus(waiting, rejected, oldest, self.stranded())
+
+    def stranded(self) -> dict[str, int]:
+        """Counts the rows of the tables of this name in other schemas."""
+        counts = {}
+        for schema in self._transact(lambda execute: self._location.schemas(execute, with_rows=True)):
+            if schema != self._location.schema:
+                ((counts[schema],),) = self._run(f"SELECT COUNT(*) FROM {self._location.within(schema)}")
+        return {schema: count for schema, count in sorted(counts.items()) if count}
+
+    def recover(self, schemas: Iterable[str]) -> int:
+        """Moves the rows of the tables of this name in `schemas` into this one, and returns their number."""
+        names = [_arguments.text("schemas", name) for name in _arguments.names(schemas)]
+        if unknown := set(names).difference(self._transact(self._location.schemas)):
+            raise invalid(f"argument 'schemas': there is no table {self._location.name} in schema {min(unknown)!r}")
+        total = 0
+        for schema in names:
+            while schema != self._location.schema:
+                with suppress(_Taken):
+                    if not (moved := self._move_batch(self._location.within(schema))):
+                        break
+                    total += moved
+        return total
+
+    def _move_batch(self, source: Location) -> int:
+        columns = "uid, queue, order_key, entry, size, created_ms, retry_ms, rejections, error"
+        ids = [id for (id,) in self._run(f"SELECT id FROM {source} ORDER BY id LIMIT {BATCH_ROWS}")]
+
+        def move(execute: Execute) -> int:
+            rows = f"{source} WHERE {_among(ids)}"
+            execute(f"INSERT INTO {self._name} ({columns}) SELECT {columns} FROM {rows} ORDER BY id", {})
+            if execute(f"DELETE FROM {rows}", {}) != len(ids):
+                raise _Taken
+            return len(ids)
+
+        return self._transact(move) if ids else 0
 
     def batches(self, last: int) -> Iterator[list[int]]:
         """Yields the ids of the rows up to `last` that are due, except those that wait for another row of their key.

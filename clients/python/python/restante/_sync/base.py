@@ -15,7 +15,7 @@ from .._background import Connection
 from .._decode import decode
 from .._errors import AuthenticationError, ClosedError, ForkError, NotFoundError
 from .._message import Delivery, Message, MessageOptions, Payload, StoredMessage, encode
-from .._types import Address, Bookmark, Duration, PublishAck, Subscription, WhenFull
+from .._types import Address, Bookmark, Duration, PublishAck, QueueOptions, Subscription, WhenFull
 from .waiting import wait
 
 T = TypeVar("T")
@@ -38,6 +38,8 @@ def ended() -> Exception:
 
 class _Declarer(Protocol):
     def declare(self, queue: str, /) -> None: ...
+
+    def defaults_if_missing(self, queue: str, /) -> QueueOptions | None: ...
 
 
 class QueueOwner(Protocol):

@@ -76,7 +76,7 @@ def connect(
             Default: `RESTANTE_NAMESPACE`, or else that of the user.
 
     Raises:
-        InvalidArgumentError: An address or an option is not valid.
+        InvalidArgumentError: An address or an option is not valid, or the token file is missing or empty.
     """
     given = None if servers is None else _arguments.servers(servers)
     return Client(

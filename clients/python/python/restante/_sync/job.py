@@ -13,6 +13,7 @@ from .._arguments import Destination
 from .._background import Connection
 from .._decode import decode
 from .._errors import Decline, Postpone, RejectedError, job_error, naming
+from .._flow_format import GATE_TASK
 from .._jobs import Dependency, JobDetails
 from .._message import Message, Payload, encode_result
 from .._types import Duration, Interruption, JobInfo, JobResult
@@ -152,7 +153,8 @@ class Job(Nackable):
             start = start + len(page["items"])
             more = page["more"]
             for item in page["items"]:
-                yield decode(Dependency, item)
+                if (dependency := decode(Dependency, item)).task != GATE_TASK:
+                    yield dependency
 
     def extend(self, duration: Duration) -> Pending[None]:
         """Moves the lease's deadline to `duration` from now. Only a consumer without `auto_extend` needs this."""
@@ -162,8 +164,9 @@ class Job(Nackable):
 class JobHandle(Handle):
     """Follows a job by its id, from any process. Only a queue with a `result_ttl` remembers how a job ended.
 
-    Reading needs the permission to send to the queue or to consume it. Changing the job needs `manage`. The
-    methods raise `NotFoundError` if the queue is missing, has never had the id, or keeps the job private.
+    Reading needs the permission to send to the queue or to consume it. Changing the job needs `manage`, but from
+    feature level 4 its sender may cancel it. The methods raise `NotFoundError` if the queue is missing, has never had
+    the id, or keeps the job private.
 
     `info`, `wait` and `result` follow a debounced job to the one that has replaced it. The other methods do not.
 

@@ -34,7 +34,8 @@ class Queue(Subscriber):
         `update` or by an operator lasts until the program declares another value for that setting. Settings that a
         task worker has declared for its release are left alone.
         """
-        return bool(self._call("create", options))
+        defaults = self._tasks._enqueuer.defaults_if_missing(self.name) if self._tasks else None
+        return bool(self._call("create", {**(defaults or {}), **options}))
 
     def update(self, **options: Unpack[QueueOptions]) -> None:
         """Changes all of the given settings, or none. They apply to the stored messages too."""

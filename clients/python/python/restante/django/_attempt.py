@@ -19,7 +19,7 @@ from django.core.cache import close_caches
 from .. import Decline, Job, PermanentFailure, Postpone, RestanteError, Retry
 from .._async import running
 from .._native import RESULT_BYTES_MAX
-from ..tasks import TaskRun, _current, _execution, current_async_job, current_job
+from ..tasks import Step, TaskRun, _current, _execution, current_async_job, current_job
 from ..tasks._settings import Settings
 from . import _format
 from ._api import Task, TaskContext, TaskResult, TaskResultStatus, signals
@@ -179,6 +179,8 @@ def _with_history(project: _Project, job: Job, record: Record) -> Record:
 def _checked_result(job: Job, value: object) -> object:
     """Returns the JSON value. Checking it here lets `task_finished` tell of a result that cannot be stored."""
     try:
+        if isinstance(value, Step):
+            raise TypeError("a Django task cannot continue with a call or a flow; enqueue it, or use @tasks.task")
         value = _format.to_json(value)
         size = len(json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode())
         if size > RESULT_BYTES_MAX and job.reply_to is None and not job.settled:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import uuid
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, ParamSpec
 
@@ -14,9 +14,10 @@ from django.db.models.signals import post_migrate
 from django.dispatch import receiver
 from django.utils import timezone
 
-from .. import NotFoundError
+from .. import NotFoundError, _arguments
+from .._errors import invalid
 from .._outbox import OutboxStatus, digest, new_row
-from ..tasks import Call, Step
+from ..tasks import Call, Step, _keys
 from . import _format, _options
 from ._api import BaseTaskBackend, Task, TaskResult, TaskResultDoesNotExist, TaskResultStatus, signals, task_backends
 from ._outbox import Outbox
@@ -71,9 +72,12 @@ class RestanteBackend(BaseTaskBackend):
         self.validate_task(task)
         project = self._project
         key = project.options_of(task).of_job.get("idempotency_key")
-        id = uuid.uuid4().hex if key is None else KEYED_ID_PREFIX + digest(task.queue_name, key)
+        if key is None:
+            id = uuid.uuid4().hex
+        else:
+            id = KEYED_ID_PREFIX + digest(task.queue_name, _keys.scoped(project._current_scope(), key))
         header = _format.Header(id=id, priority=task.priority, run_after=_format.run_after(task), positional=len(args))
-        call = project.prepare(task, args, kwargs, header)
+        call = project.prepare(task, args, kwargs, header)._scoped()
         record = Record(
             **header.model_dump(exclude={"positional"}),
             task=task.module_path,
@@ -110,6 +114,20 @@ class RestanteBackend(BaseTaskBackend):
     def outbox_status(self) -> dict[str, OutboxStatus]:
         """Counts the tasks in the outbox of each database that has one, without contacting the cluster."""
         return {outbox.database: outbox.status() for outbox in self._project.outboxes}
+
+    def outbox_recover(self, schemas: Iterable[str]) -> int:
+        """Moves the tasks that are `stranded` in these schemas into the outbox of their database, which sends them.
+
+        Returns their number. It does not wait for the cluster, and is safe to repeat or interrupt.
+
+        Raises:
+            InvalidArgumentError: One of the schemas has no outbox table in any database. Nothing was moved.
+        """
+        names = {_arguments.text("schemas", name) for name in _arguments.names(schemas)}
+        found = {outbox: names.intersection(outbox.schemas()) for outbox in self._project.outboxes}
+        if unknown := names.difference(*found.values()):
+            raise invalid(f"argument 'schemas': there is no outbox table in schema {min(unknown)!r}")
+        return sum(outbox.recover(sorted(its)) for outbox, its in found.items())
 
     def get_result(self, result_id: str) -> TaskResult[Any]:
         """Returns the current state of a task. Any process may call this.

@@ -25,7 +25,9 @@ class Options(_Section):
     IMPORTS: list[str] = []
     RECORDS: Records | None = Records()
     OUTBOX: pydantic.StrictBool | list[str] = False
+    OUTBOX_SCHEMA: str | None = pydantic.Field(default=None, min_length=1)
     TASK_OPTIONS: dict[str, dict[str, Any]] = {}
+    OWN_QUEUE_ONLY: pydantic.StrictBool = False
     NEGATIVE_PRIORITIES: bool = False
     APPLICATION: str | None = None
     RELEASE: str | None = None

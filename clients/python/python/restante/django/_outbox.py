@@ -5,16 +5,19 @@ Its table has no model and no migration, so that it needs no entry in `INSTALLED
 
 from __future__ import annotations
 
+import functools
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from typing import Any, TypeVar
 
 from django import db
+from django.conf import settings
 from django.db import transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.signals import connection_created
 
-from .._outbox import Entry, Execute, OutboxStatus, RecordTopic, Relay, Table
+from .._outbox import Entry, Execute, Location, OutboxStatus, RecordTopic, Relay, Table, insert, outside_request
 from ..tasks import Tasks
 
 T = TypeVar("T")
@@ -25,16 +28,20 @@ TYPES = {
     "mysql": ("bigint PRIMARY KEY AUTO_INCREMENT", "longtext"),
     "sqlite": ("integer PRIMARY KEY AUTOINCREMENT", "text"),
 }
+_PARAMETER = re.compile(r"(?<!\\):(\w+)")
 
 
 class Outbox:
-    def __init__(self, tasks: Tasks, backend: str, database: str, records: RecordTopic | None) -> None:
+    def __init__(
+        self, tasks: Tasks, backend: str, database: str, schema: str | None, records: RecordTopic | None
+    ) -> None:
         self.database = database
+        self._schema = schema
         self._name = "restante_outbox" + ("" if backend == "default" else "_" + re.sub(r"\W", "_", backend))
-        self._quoted = self.connection.ops.quote_name(self._name)
-        # The names of the databases that have the table. A test runner changes the name behind an alias.
-        self._created: set[object] = set()
-        self.relay = Relay(tasks, self._connect, records)
+        # The existing tables, by the name of their database. A test runner changes the name behind an alias.
+        self._locations: dict[object, Location] = {}
+        variable = "default_task_backend" if backend == "default" else f"task_backends[{backend!r}]"
+        self.relay = Relay(tasks, self._connect, records, f"{variable}.outbox_recover")
         if self.is_durable:
             self.relay.run_in_workers()
 
@@ -53,9 +60,7 @@ class Outbox:
         return self.connection.connection is not None and not self.connection.get_autocommit()
 
     def insert(self, row: Mapping[str, Any]) -> None:
-        self.ensure_table()
-        values = ", ".join(f":{column}" for column in row)
-        self._execute(f"INSERT INTO {self._quoted} ({', '.join(row)}) VALUES ({values})", row)
+        insert(self._execute, self.ensure_table(), row)
 
     def on_commit(self, action: Callable[[], None]) -> None:
         """Django does not report the commit of a manual transaction, whose rows a polling relay finds."""
@@ -66,56 +71,102 @@ class Outbox:
 
     def find(self, uid: str) -> dict[str, Any] | None:
         """Returns the record of a task that is still in the table."""
-        self.ensure_table()
-        rows = self._execute(f"SELECT entry FROM {self._quoted} WHERE uid = :uid LIMIT 1", {"uid": uid})
+        rows = self._execute(f"SELECT entry FROM {self.ensure_table()} WHERE uid = :uid LIMIT 1", {"uid": uid})
         return Entry.model_validate_json(rows[0][0]).record if rows else None
 
     def status(self) -> OutboxStatus:
-        self.ensure_table()
-        return Table(self._quoted, self._transact).status()
+        return self.relay.with_advice(Table(self.ensure_table(), self._transact).status())
 
-    def ensure_table(self) -> None:
+    def schemas(self) -> list[str]:
+        """Returns the schemas that have a table of the outbox's name."""
+        return self.ensure_table().schemas(self._execute)
+
+    def recover(self, schemas: Iterable[str]) -> int:
+        moved = Table(self.ensure_table(), self._transact).recover(schemas)
+        self.on_commit(self.relay.wake)
+        return moved
+
+    def ensure_table(self) -> Location:
+        """Finds or creates the table."""
         name = self.connection.settings_dict["NAME"]
-        if name in self._created:
-            return
-        if not self.in_transaction:
-            self._create_table(self.connection)
-        elif self.connection.vendor == "sqlite":
+        if location := self._locations.get(name):
+            return location
+        location = Location(self.connection.vendor, self._known_schema(), self._name)
+        if location.vendor == "sqlite":
             # A second connection would wait for this transaction, whose rollback may also remove the table again.
-            return self._create_table(self.connection)
-        elif not self._exists(self.connection):
+            self._create_table(location)
+            if self.in_transaction:
+                return location
+        elif schema := self._find_schema(location):
+            location = location.within(schema)
+        else:
             # Creating a table would commit MySQL's transaction, and losing the race would abort PostgreSQL's.
-            with closing(self.connection.copy()) as other:
-                self._create_table(other)
-        self._created.add(name)
+            database = self.connection.settings_dict
+            location = outside_request(functools.partial(self._set_up, database, location)).result()
+        self._locations[name] = location
+        return location
 
-    def _exists(self, connection: BaseDatabaseWrapper) -> bool:
-        return self._name in connection.introspection.table_names()
+    def _known_schema(self) -> str | None:
+        """Returns `None` if PostgreSQL's search path decides."""
+        if self.connection.vendor == "sqlite":
+            return "main"
+        if self._schema:
+            return self._schema
+        if self.connection.vendor == "mysql":
+            return str(self.connection.settings_dict["NAME"])
+        # The backend of django-tenants ignores the default search path.
+        has_tenants = hasattr(self.connection, "set_schema_to_public")
+        return getattr(settings, "PUBLIC_SCHEMA_NAME", "public") if has_tenants else None
 
-    def _create_table(self, connection: BaseDatabaseWrapper) -> None:
-        # SQLite cannot always turn a transaction that has read into one that writes, so it is not asked first.
-        if connection.vendor != "sqlite" and self._exists(connection):
-            return
-        key, text = TYPES[connection.vendor]
+    def _find_schema(self, location: Location) -> str | None:
+        """Spares most processes a second connection, for which a full pooler would make their transactions wait."""
+        if location.schema:
+            return location.schema if location.schema in location.schemas(self._execute) else None
+        schema = location.on_default_path(self._execute)
+        return schema if schema == location.on_current_path(self._execute) else None
+
+    def _set_up(self, database: Mapping[str, Any], location: Location) -> Location:
+        """Runs on a thread of its own, and connects outside Django's pool, which may be exhausted."""
+        with closing(self.connection) as connection:
+            options = {name: it for name, it in database["OPTIONS"].items() if name != "pool"}
+            connection.settings_dict = {**database, "OPTIONS": options, "AUTOCOMMIT": True}
+            location = location.within(location.schema or self._initial_schema(location))
+            if location.schema not in location.schemas(self._execute):
+                self._create_table(location)
+            return location
+
+    def _initial_schema(self, location: Location) -> str | None:
+        """Returns the schema in which a new connection to PostgreSQL finds the table, or else would create it."""
+        with transaction.atomic(self.database):
+            # Behind a pooler, even a new connection may have another request's path. The project may set its own.
+            self._execute("SET LOCAL search_path TO DEFAULT", {})
+            connection_created.send(type(self.connection), connection=self.connection)
+            schema = location.on_current_path(self._execute) or self._execute("SELECT current_schema()", {})[0][0]
+            transaction.set_rollback(True, self.database)
+        return schema
+
+    def _create_table(self, location: Location) -> None:
+        key, text = TYPES[location.vendor]
         try:
-            with connection.cursor() as cursor:
-                # The constraints serve as indexes, which keeps this one atomic statement.
-                cursor.execute(
-                    f"CREATE TABLE IF NOT EXISTS {self._quoted} (id {key}, uid varchar(40) NOT NULL,"
-                    f" queue text NOT NULL, order_key varchar(32) NOT NULL, entry {text} NOT NULL,"
-                    " size bigint NOT NULL, created_ms bigint NOT NULL, retry_ms bigint NOT NULL,"
-                    " rejections bigint NOT NULL, error text, UNIQUE (order_key, id), UNIQUE (uid, id))"
-                )
+            # The constraints serve as indexes, which keeps this one atomic statement.
+            self._execute(
+                f"CREATE TABLE IF NOT EXISTS {location} (id {key}, uid varchar(40) NOT NULL,"
+                f" queue text NOT NULL, order_key varchar(32) NOT NULL, entry {text} NOT NULL,"
+                " size bigint NOT NULL, created_ms bigint NOT NULL, retry_ms bigint NOT NULL,"
+                " rejections bigint NOT NULL, error text, UNIQUE (order_key, id), UNIQUE (uid, id))",
+                {},
+            )
         except db.DatabaseError as error:
             # Another process may have been faster.
-            if not self._exists(connection):
-                error.add_note(f"cannot create the outbox's table {self._name}; run `manage.py migrate`")
+            if location.schema not in location.schemas(self._execute):
+                advice = "run `manage.py migrate` as a user who may, or name another schema in OUTBOX_SCHEMA"
+                error.add_note(f"cannot create the outbox's table {location}; {advice}")
                 raise
 
     def _execute(self, statement: str, parameters: Mapping[str, Any]) -> Any:
-        values = [parameters[name] for name in re.findall(r":(\w+)", statement)]
+        values = [parameters[name] for name in _PARAMETER.findall(statement)]
         with self.connection.cursor() as cursor:
-            cursor.execute(re.sub(r":\w+", "%s", statement), values)
+            cursor.execute(_PARAMETER.sub("%s", statement.replace("%", "%%")).replace(r"\:", ":"), values)
             return cursor.fetchall() if cursor.description else cursor.rowcount
 
     def _transact(self, work: Callable[[Execute], T]) -> T:
@@ -127,5 +178,4 @@ class Outbox:
         """Runs on the relay's thread."""
         with closing(self.connection) as connection:
             connection.set_autocommit(True)
-            self.ensure_table()
-            yield Table(self._quoted, self._transact)
+            yield Table(self.ensure_table(), self._transact)

@@ -45,7 +45,12 @@ class Project(Tasks):
         try:
             client = connect(**self.options.CLIENT)
             keys = ("OPTIONS",)
-            super().__init__(client, application=self.options.APPLICATION, release=self.options.RELEASE)
+            super().__init__(
+                client,
+                application=self.options.APPLICATION,
+                release=self.options.RELEASE,
+                own_queue_only=self.options.OWN_QUEUE_ONLY,
+            )
             for queue in settings.QUEUES:
                 keys = ("QUEUES",)
                 self.queue(queue)
@@ -59,7 +64,8 @@ class Project(Tasks):
             raise ImproperlyConfigured(f"{_options.place(alias, *keys)}: {error}") from None
         records = self.options.RECORDS
         self.records = Records(self.client, records.topic, records.max_age, records.max_bytes) if records else None
-        self._outboxes = [Outbox(self, alias, database, self.records) for database in self._outbox_databases()]
+        schema = self.options.OUTBOX_SCHEMA
+        self._outboxes = [Outbox(self, alias, it, schema, self.records) for it in self._outbox_databases()]
         self.around_task(functools.partial(_attempt.around, self))
         # Declaring a task builds a schema, which takes longer than enqueueing it.
         self.declared = functools.cache(self.declare)
@@ -104,7 +110,7 @@ class Project(Tasks):
         name = task.module_path
         options = self.options_of(task)
         if (
-            options.settings.own_queue_only
+            self._is_restricted(options.settings)
             and (own := _discovery.find_task(name) or task).queue_name != task.queue_name
         ):
             raise invalid(f"task {name} has own_queue_only, so it runs only in queue {own.queue_name}")
@@ -169,7 +175,7 @@ class Project(Tasks):
 
     def _build_parts(self) -> Iterator[object]:
         for task in _discovery.all_tasks():
-            yield f"{task.module_path} {task.queue_name} {self.options_of(task).settings.own_queue_only}"
+            yield f"{task.module_path} {task.queue_name} {self._is_restricted(self.options_of(task).settings)}"
             yield task.func
 
     def run_worker(

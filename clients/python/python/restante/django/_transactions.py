@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextvars
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
@@ -18,12 +19,14 @@ def after_commit(action: Callable[[], None]) -> None:
     # `on_commit` outside a transaction would connect to the database, which a project need not have.
     waiting = [connection for connection in db.connections.all(initialized_only=True) if connection.in_atomic_block]
     remaining = len(waiting)
+    # The hooks of an enqueue read the caller's context, such as its tenant, which may have changed by the commit.
+    context = contextvars.copy_context()
 
     def committed() -> None:
         nonlocal remaining
         remaining -= 1
         if remaining == 0:
-            action()
+            context.run(action)
 
     for connection in waiting:
         connection.on_commit(committed)

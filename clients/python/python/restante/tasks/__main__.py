@@ -14,13 +14,15 @@ from . import _reload
 from ._plan import CONCURRENCY_DEFAULT, GRACE_SECONDS_DEFAULT, KILL_AFTER_SECONDS_DEFAULT
 from ._registry import Tasks
 
-_UNITS = {"ms": 0.001, "s": 1, "": 1, "m": 60, "h": 3600, "d": 86400}
+_UNITS = {"ms": 0.001, "s": 1, "": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
 _SIZES = {"kb": 10**3, "mb": 10**6, "gb": 10**9, "kib": 1 << 10, "mib": 1 << 20, "gib": 1 << 30}
+# The arguments of `run_worker` that only it can check.
+_FLAGS = {"weights": "--weight", "health": "--health"}
 _LOG_FORMAT = "%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s"
 
 
 def _duration(text: str) -> float:
-    if not (parts := re.fullmatch(r"(\d+(?:\.\d+)?)(ms|s|m|h|d|)", text)):
+    if not (parts := re.fullmatch(r"(\d+(?:\.\d+)?)(ms|s|m|min|h|d|)", text)):
         raise argparse.ArgumentTypeError(f"{text!r} is not a duration; write 500ms, 30s, 5m or 2h")
     return float(parts[1]) * _UNITS[parts[2]]
 
@@ -50,11 +52,19 @@ def _folder(text: str) -> str:
     return text
 
 
+def _with_flag(message: str) -> str:
+    """Names the flag in place of the argument of `run_worker`."""
+    for argument, flag in _FLAGS.items():
+        message = re.sub(rf"^argument '{argument}(\[.*?\])?'", f"argument {flag}", message)
+    return message
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="restante-worker",
         description="Runs the tasks of a Python application.",
-        epilog="SIGTERM or Ctrl-C lets the running jobs finish, and a second one gives them back at once. "
+        epilog="SIGTERM, SIGHUP or Ctrl-C lets the running jobs finish. "
+        "A second SIGTERM or Ctrl-C, or SIGQUIT, gives them back at once. "
         "The application's client chooses the cluster, by default from RESTANTE_SERVERS and RESTANTE_TOKEN.",
     )
     add = parser.add_argument
@@ -80,7 +90,7 @@ def _parser() -> argparse.ArgumentParser:
         type=lambda text: 0 if text == "0" else _count(text),
         metavar="N",
         help="fork N processes, and replace those that die or hang; with 0, run the jobs in this process "
-        "(default: 1; on macOS or with --max-jobs, 0)",
+        "(default: 1; on macOS, 0)",
     )
     add("--timeout", type=_duration, metavar="DURATION", help="the timeout of tasks that have none, such as 30s")
     add(
@@ -95,12 +105,18 @@ def _parser() -> argparse.ArgumentParser:
         metavar="DURATION",
         help=f"let an interrupted task clean up for this long (default: {KILL_AFTER_SECONDS_DEFAULT:g}s)",
     )
-    add("--max-jobs", type=_count, metavar="N", help="stop after N jobs; with --processes, replace a process after N")
+    add("--max-jobs", type=_count, metavar="N", help="replace a process after N jobs; with --processes 0, exit")
     add(
         "--max-memory",
         type=_size,
         metavar="SIZE",
         help="replace a process whose resident memory exceeds this, such as 500MiB",
+    )
+    add(
+        "--lease",
+        type=_duration,
+        metavar="DURATION",
+        help="how long a lease lasts between extensions (default: the queue's)",
     )
     add("--health", metavar="[HOST:]PORT", help="answer GET /health/live and /health/ready there")
     add("--reload", action="store_true", help="restart when a Python file changes; for development")
@@ -164,8 +180,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
         logging.getLogger("restante").setLevel(level)
     if tasks._implemented:
         logging.getLogger("restante.tasks").info("tasks: %s", ", ".join(sorted(tasks._implemented)))
-    # On macOS, system libraries may crash after a fork. --max-jobs alone asks the worker to exit.
-    if options.processes is None and sys.platform != "darwin" and options.max_jobs is None:
+    # On macOS, system libraries may crash after a fork.
+    if options.processes is None and sys.platform != "darwin":
         options.processes = 1
     try:
         tasks.run_worker(
@@ -176,13 +192,14 @@ def main(arguments: Sequence[str] | None = None) -> None:
             grace=options.grace,
             max_jobs=options.max_jobs,
             max_memory=options.max_memory,
+            lease=options.lease,
             kill_after=options.kill_after,
             weights=dict(options.weight or ()),
             health=options.health,
             name=options.name or options.app,
         )
     except RestanteError as error:
-        parser.exit(1, f"{parser.prog}: error: {error}\n")
+        parser.exit(1, f"{parser.prog}: error: {_with_flag(str(error))}\n")
     except KeyboardInterrupt:
         sys.exit(130)
 

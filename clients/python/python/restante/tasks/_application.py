@@ -11,7 +11,6 @@ from typing import Any, Unpack
 from .. import _arguments
 from .._errors import InvalidArgumentError, invalid
 from .._sync.client import Client
-from .._types import QueueOptions
 from ._flows import Flows
 from ._hook_decorators import Hooks
 from ._options import DEFAULT_QUEUE, TaskDefinition, UniqueTaskOptions
@@ -48,7 +47,6 @@ class Application(Hooks, Flows):
         self._is_complete = is_complete
         self._implemented: dict[str, Implemented[..., Any]] = {}
         self._schedules: dict[str, tuple[Call[Any], dict[str, Any]]] = {}
-        self._given_settings: dict[str, QueueOptions] = {}
         self._named_queues: set[str] = set()
 
     def _implement(

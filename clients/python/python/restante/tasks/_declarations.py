@@ -48,7 +48,7 @@ class Declarations(Handle):
     def __init__(self, tasks: Application, served: Iterable[str]) -> None:
         super().__init__(tasks._connection)
         self._tasks = tasks
-        self._settings = dict(tasks._given_settings)
+        self._settings = dict(tasks._settings)
         self._schedules = dict(tasks._schedules)
         own = {*self._settings, *(call.queue for call, _ in self._schedules.values())}
         own |= {task.queue for task in tasks._implemented.values()}
@@ -60,7 +60,7 @@ class Declarations(Handle):
         self._closed = threading.Event()
         self._must_declare = False
         for queue in self._queues:
-            tasks._enqueuer.declare(queue)
+            tasks._enqueuer.declare(queue, logging.WARNING)
         try:
             self._start()
         except (LimitExceededError, PermissionDeniedError) as error:
@@ -176,5 +176,5 @@ class Declarations(Handle):
             self._announce()
         if self._must_declare:
             for queue in self._queues:
-                self._tasks._enqueuer.declare(queue)
+                self._tasks._enqueuer.declare(queue, logging.WARNING)
             self._declare()

@@ -10,10 +10,12 @@ from collections.abc import Callable, Coroutine
 from types import CoroutineType, TracebackType
 from typing import Any, cast
 
-from .. import _handling, _native, _polling
+from .. import _arguments, _handling, _native, _polling
 from .._async import running
 from .._async.job import Job as AsyncJob
 from .._errors import Decline, LeaseEndedError, Postpone, RestanteError, Retry, TaskInterrupted
+from .._flow_format import continued_as
+from .._sync.flow_reading import FlowReader
 from .._sync.job import Job
 from . import _current, _hooks, _spans
 from ._flows import Runnable
@@ -24,7 +26,7 @@ from ._loop import EventLoop, drive
 from ._outcome import FAILURES, Outcome
 from ._plan import Plan
 from ._stopping import Stop
-from ._task import AsyncTask
+from ._task import AsyncTask, Call
 
 _LOGGED_DECLINES_MAX = 1000
 _reporting = threading.Lock()
@@ -69,6 +71,8 @@ class Execution(_current.RunningJob):
     was_interrupted = _is_reported = _is_permanent = False
     stop: Stop | None = None
     _run: TaskRun | None = None
+    # The context variables as they were inside the hooks, if the task has returned a call or a flow.
+    _returned_in: contextvars.Context | None = None
 
     def __init__(
         self, worker: WorkerState, job: _native.Delivery, slot: _native.Slot, thread: int, greenlet: Any
@@ -138,6 +142,11 @@ class Execution(_current.RunningJob):
             if self.job.interruption:
                 # A hook must not commit the work of a task that has returned early.
                 raise TaskInterrupted
+            if isinstance(run.result, Runnable):
+                # It is enqueued after the hooks, which may by then have left the job's tenant.
+                self._returned_in = contextvars.copy_context()
+                if isinstance(run.result, Call):
+                    run.result = run.result._scoped()
 
         await _hooks.run_within(self.worker.plan.tasks._around, loop, run, call)
         return run.result
@@ -251,7 +260,7 @@ class Execution(_current.RunningJob):
         settings = self._task.settings
         if isinstance(error, Postpone):
             self._settle(job.postpone, error.delay)
-            log.info("%s was postponed by %s", self, error.delay)
+            log.info("%s was postponed by %g s", self, _arguments.seconds(error.delay))
             return "postponed"
         if isinstance(error, Decline):
             self.worker.jobs -= 1
@@ -283,10 +292,14 @@ class Execution(_current.RunningJob):
                 return None
             if not isinstance(value, Runnable):
                 result = self._task._codec.encode_result(value)
+            elif job.reply_to is not None:
+                raise ValueError("its job is a request, and a reply cannot wait for other jobs; use enqueue and result")
             elif self._task._codec.continues:
-                result = value._enqueue_after(job)
+                result = (self._returned_in or contextvars.copy_context()).run(value._enqueue_after, job)
+                if job.interruption == "cancelled":
+                    self._cancel_continuation(result)
             else:
-                # Only the annotation makes the next step of a flow wait for what this job continues with.
+                # Below feature level 4, only the annotation makes the next step of a flow wait for the continuation.
                 raise ValueError(f"give the task the return annotation {type(value).__name__}[...] to continue with it")
             if job.reply_to is None:
                 self._settle(job.complete, result)
@@ -301,6 +314,15 @@ class Execution(_current.RunningJob):
             self._retry(error)
             return error
         return None
+
+    def _cancel_continuation(self, result: bytes) -> None:
+        """The ack of a cancelled job is ignored, so no handle could find what it has returned."""
+        # An older job is one into which the returned call was merged.
+        if (step := continued_as(result)) and step[1] > self.job.id:
+            try:
+                FlowReader(self.worker.plan.tasks._connection).cancel(step, newer_than=self.job.id)
+            except RestanteError as error:
+                log.warning("%s was cancelled, but cannot cancel what it has returned: %s", self, error)
 
     @staticmethod
     def _settle(settle: Callable[..., object], *arguments: object) -> None:

@@ -2,7 +2,11 @@
 
 A job is sent before those that it awaits, so none can end before its dependent exists. A job has only one such
 dependent, so the jobs form trees. The members of a group instead name the step before them with `depends_on`. That step
-is the root of an earlier tree, and is **held**: it expects an empty barrier, which is sent last.
+is the root of an earlier tree, and is **held**: it expects an empty barrier, which *releases* it later.
+
+No job may start before all are stored, so the last send starts the flow. For a chain, that is its first step. If the
+only job without inputs is also the only held one, it is that job's release. Otherwise all jobs without inputs depend on
+a held barrier, the **gate**, and the last send releases that.
 """
 
 from __future__ import annotations
@@ -14,8 +18,8 @@ from typing import Any, NamedTuple, TypeAlias
 
 from .. import _arguments, _native
 from .._errors import invalid
-from .._flow_format import Input, step_payload
-from .._jobs import OnFailure
+from .._flow_format import CONTINUES_HEADER, GATE_TASK, Input, relation, step_payload
+from .._jobs import JobReference, OnFailure
 from . import _options, _spans
 from ._options import FlowOptions
 from ._prepared import PreparedCall
@@ -48,6 +52,7 @@ class Node:
     awaits: Sequence[Node] = ()
     depends_on: Node | None = None
     dependent: Node | None = None
+    gate: Node | None = None
     is_held: bool = False
     is_read: bool = False
     continues: bool = False
@@ -55,6 +60,9 @@ class Node:
     level: int = 0
     """Exceeds the level of each held job that this one, or one that it awaits, depends on."""
     encoded: _native.Message = _native.Message(b"", {})
+    key: str | None = None
+    """Its idempotency key."""
+    is_former: bool = False
     id: int = 0
     last_member: int = 0
     """The id of the job that was last sent as awaited by this one."""
@@ -64,35 +72,58 @@ class Node:
         return [self.depends_on] if self.depends_on else self.awaits
 
     def message(self) -> _native.Message:
+        return self._related(self.encoded, self.gate)
+
+    def former_message(self) -> _native.Message:
+        plain = self.call._encode_former() if self.call else _native.Message(b"", {"idempotency_key": self.key})
+        return self._related(plain, None)
+
+    def _related(self, message: _native.Message, gate: Node | None) -> _native.Message:
         options: dict[str, Any] = {}
-        if self.awaits or self.is_held or self.depends_on or self.call is None:
+        named = gate or self.depends_on
+        if self.awaits or self.is_held or named or self.call is None:
             options = {**self.options, "expects": len(self.awaits) + self.is_held, "barrier": self.call is None}
-        if self.depends_on:
-            options["depends_on"] = [(self.depends_on.queue, self.depends_on.id)]
+        if named:
+            options["depends_on"] = [(named.queue, named.id)]
+        if gate:
+            options["on_failure"] = "fail"
         if self.dependent:
             options["awaited_by"] = self.dependent.queue, self.dependent.id
-        return self.encoded.related(options)
+        return message.related(options)
 
 
 class FlowPlan:
     """Raises `TypeError` or `InvalidArgumentError` if the flow cannot be sent.
 
+    Args:
+        continues: The running job that has returned the flow, if any.
+
     Attributes:
         last: The job that waits for all others.
         rounds: The jobs that can be in flight together, in order.
+        nodes: Those jobs without the gate and its release, in the order of the numbers in their idempotency keys.
     """
 
-    def __init__(self, stages: Sequence[Stage], options: FlowOptions) -> None:
+    def __init__(self, stages: Sequence[Stage], options: FlowOptions, continues: JobReference | None = None) -> None:
         _options.check_names(options, FlowOptions)
         self._options = _arguments.without_none(options)
         _native.Message(b"", self._options)
         key = self._options.pop("idempotency_key", None)
         self._key = None if key is None else _arguments.text("idempotency_key", key)
+        self.can_resume = key is not None
+        self._headers = [relation(CONTINUES_HEADER, continues)] if continues else []
         self._queue = next(_queues(stages), _options.DEFAULT_QUEUE)
         self._roots: list[Node] = []
         self.last = self._add_chain(stages, None)
         self.rounds = [nodes for nodes in self._rounds() if nodes]
-        self.nodes = [node for nodes in self.rounds for node in nodes]
+        # Release 0.3 has numbered the last member of each group after the others of its round.
+        self.nodes = [it for nodes in self.rounds for it in (sorted(nodes, key=_is_last) if self.can_resume else nodes)]
+        self._gate = self._add_gate()
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the send has ended without starting the flow, so that none of its jobs ever runs."""
+        return not self.rounds[-1][0].id and not any(node.is_former for node in self.nodes)
 
     def _node(self, queue: str, awaits: Sequence[Node], depends_on: Node | None) -> Node:
         node = Node(queue, self._options, None, awaits, depends_on, level=depends_on.level + 1 if depends_on else 0)
@@ -158,29 +189,56 @@ class FlowPlan:
             yield nodes
             while nodes:
                 releases += (Node(node.queue, {}, dependent=node) for node in nodes if node.is_held)
-                awaited = [other for node in nodes for other in node.awaits]
-                if self._key is None:
-                    yield awaited
-                else:
-                    # A group that is resumed must stay incomplete until the order of its members has been checked.
-                    yield [other for node in nodes for other in node.awaits[:-1]]
-                    yield [other for node in nodes for other in node.awaits[-1:]]
-                nodes = awaited
+                nodes = [other for node in nodes for other in node.awaits]
+                yield nodes
         yield releases
+
+    def _add_gate(self) -> Node | None:
+        first, *others = sources = [it for it in self.nodes if not it.inputs and (it.call or it.is_held)]
+        if not others and all(node is first for node in self.nodes if node.is_held):
+            return None
+        # A reader skips the dependencies of the members that look gated, unless this policy says that some are not.
+        policy = "fail" if any(map(_looks_gated, self.nodes)) else "wait"
+        roots = self.rounds[0]
+        gate = Node(roots[0].queue, {**self._options, "on_failure": policy}, is_held=True, level=-1)
+        for node in sources:
+            node.gate = gate
+        self.rounds[:1] = [[gate], roots] if any(node.gate for node in roots) else [[gate, *roots]]
+        self.rounds.append([Node(gate.queue, {}, dependent=gate)])
+        return gate
 
     @contextmanager
     def encoded(self) -> Iterator[None]:
         """Runs the hooks for all jobs before any is sent. The block is the span of the send."""
-        for number, node in enumerate(self.nodes if self._key is not None else ()):
-            key = {"idempotency_key": f"{self._key}/{number}"}
-            if node.call:
-                node.call = node.call._with(node.call.payload, **key)
-            else:
-                node.encoded = _native.Message(b"", key)
+        if self._key is not None or self._headers:
+            for number, node in enumerate(self.nodes):
+                self._label(node, str(number), self._headers)
+        if self._gate:
+            self._label(self._gate, "gate", [("task", GATE_TASK), *self._headers])
+            self._label(self.rounds[-1][0], "gate/release", self._headers)
         with _spans.messages([node.call for node in self.nodes if node.call]) as messages:
             for node, message in zip((node for node in self.nodes if node.call), messages, strict=True):
                 node.encoded = message
             yield
+
+    def _label(self, node: Node, suffix: str, headers: list[tuple[str, str]]) -> None:
+        """Gives a job its idempotency key and further headers."""
+        node.key = None if self._key is None else f"{self._key}/{suffix}"
+        key = {} if node.key is None else {"idempotency_key": node.key}
+        if call := node.call:
+            node.call = call._with(call.payload, headers=[*call._options["headers"], *headers], **key)
+        else:
+            node.encoded = _native.Message(b"", {"headers": headers, **key})
+
+
+def _is_last(node: Node) -> bool:
+    return node.dependent is not None and node in node.dependent.awaits[-1:]
+
+
+def _looks_gated(node: Node) -> bool:
+    """Whether a member of a group has one input and the policy "fail"."""
+    is_member = node.dependent is not None and len(node.dependent.awaits) > 1
+    return is_member and len(node.inputs) == 1 and node.options.get("on_failure") == "fail"
 
 
 def _move_barriers(nodes: Sequence[Node], queue: str) -> None:

@@ -84,8 +84,8 @@ class Flow(Runnable[R]):
     def enqueue(self, **options: Unpack[FlowOptions]) -> FlowHandle[R]:
         """Enqueues all jobs, and waits until they are durable. Like a `Producer`, it waits through outages.
 
-        If this raises or the process dies, the jobs that were sent may run. The flow never counts as complete, and is
-        dead-lettered after its `expect_timeout`.
+        No job starts before all are stored. If the process dies first, those that it has sent are dead-lettered after
+        the `expect_timeout`. If one is rejected, they are cancelled, unless an `idempotency_key` can complete them.
 
         In a transaction, a flow of the Django backend is enqueued when that commits.
 
@@ -93,14 +93,14 @@ class Flow(Runnable[R]):
             TypeError, InvalidArgumentError: An option is not valid, or a job is unique. The text names it.
             RejectedError: A job was not stored, for example because its queue is full or a server runs release 0.2.
         """
-        plan = FlowPlan(self._stages, options)
+        plan = FlowPlan(self._stages, self._tasks._scoped_flow(options))
         handle = self._handle(plan)
         self._tasks._send_flow(plan, handle)
         return handle
 
     async def aenqueue(self, **options: Unpack[FlowOptions]) -> FlowHandle[R]:
         """Like `enqueue`, for asyncio."""
-        plan = FlowPlan(self._stages, options)
+        plan = FlowPlan(self._stages, self._tasks._scoped_flow(options))
         handle = self._handle(plan)
         await self._tasks._asend_flow(plan, handle)
         return handle
@@ -115,12 +115,19 @@ class Flow(Runnable[R]):
             call = node.call and (node.call.task.name, node.call.payload)
             identity.update(repr((node.queue, len(node.awaits), call)).encode())
         try:
-            return continuation(self.enqueue(idempotency_key=identity.hexdigest()[:32]).last)
+            plan = self._send_after(job, {"idempotency_key": identity.hexdigest()[:32]})
+            if not plan.is_abandoned:
+                return continuation(plan.last)
         except RejectedError as error:
-            if error.code != "key_reused":
+            if error.code not in ("key_reused", "no_such_job"):
                 raise
-        # What an earlier attempt has sent may be incomplete, and cannot be resumed.
-        return continuation(self.enqueue().last)
+        # What an earlier attempt has sent is incomplete, and cannot be resumed.
+        return continuation(self._send_after(job, {}).last)
+
+    def _send_after(self, job: _native.Delivery, options: FlowOptions) -> FlowPlan:
+        plan = FlowPlan(self._stages, options, continues=job)
+        self._tasks._send_flow(plan, self._handle(plan))
+        return plan
 
 
 def _stages_of(argument: str, step: object) -> Sequence[Stage]:

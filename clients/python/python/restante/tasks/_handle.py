@@ -44,7 +44,8 @@ class TaskHandle(Generic[R]):
     """Follows one job of a task. Any process can make the handle again from its id, with `Task.handle`.
 
     Each method has a twin for asyncio, whose name starts with `a`. They raise `NotFoundError` if the queue has never
-    had the id. `result`, `info` and `wait` follow a debounced job to the one that has replaced it.
+    had the id. `result`, `info` and `wait` follow a debounced job to the one that has replaced it. `result`, `wait` and
+    `cancel` follow a task to the call or the flow that it has returned.
 
     Attributes:
         id: The job's id.
@@ -76,8 +77,8 @@ class TaskHandle(Generic[R]):
     def result(self, timeout: Duration | None = None) -> R:
         """Waits through retries and failovers until the task has ended, and returns what it has returned.
 
-        If the task has returned a `Call` or a `Flow`, this follows that to its end. For the progress of those, or to
-        cancel them, pass this handle to `Tasks.flow`.
+        If the task has returned a `Call` or a `Flow`, this follows that to its end. For the progress of those, pass
+        this handle to `Tasks.flow`.
 
         Raises:
             JobFailedError: It or a dependency was dead-lettered. The text and `job.error` have the start of the error.
@@ -106,26 +107,32 @@ class TaskHandle(Generic[R]):
         return await self._async_job.info()
 
     def wait(self, timeout: Duration | None = None) -> JobInfo:
-        """Returns the `info` once the job has ended in any way, or raises `TimeoutError`."""
+        """Returns the `info` once the job has ended in any way, or raises `TimeoutError`.
+
+        If the task has returned a call or a flow, it returns the `info` of the last job of that, once that has ended. A
+        flow that waits for a dead letter to be retried has not ended; `result` reports that.
+        """
         _check_wait(timeout)
-        return self._job.wait(timeout)
+        return FlowReader(self._connection, timeout).task_end((self.queue, self.id))
 
     async def await_end(self, timeout: Duration | None = None) -> JobInfo:
         """Like `wait`, for asyncio."""
         _check_wait(timeout)
-        return await self._async_job.wait(timeout)
+        return await AsyncFlowReader(self._connection, timeout).task_end((self.queue, self.id))
 
     def cancel(self) -> None:
         """Removes the job. A running async task is cancelled, and `TaskInterrupted` is raised in a sync one.
 
+        If the task has returned a call or a flow, it cancels that, as `FlowHandle.cancel` does.
+
         Raises:
-            RejectedError: It has already ended. The code is `"wrong_job_state"`.
+            RejectedError: It has already ended, and so has what it returned. The code is `"wrong_job_state"`.
         """
-        self._job.cancel()
+        FlowReader(self._connection).cancel_task((self.queue, self.id))
 
     async def acancel(self) -> None:
         """Like `cancel`, for asyncio."""
-        await self._async_job.cancel()
+        await AsyncFlowReader(self._connection).cancel_task((self.queue, self.id))
 
     def run_now(self) -> bool:
         """Ends the job's delay or backoff, and returns whether it had one."""
@@ -227,7 +234,8 @@ class FlowHandle(Generic[R]):
     def progress(self) -> FlowProgress:
         """Counts the jobs by state. It reads them all, so poll a large flow sparingly.
 
-        It leaves out the jobs before a step that its queue has forgotten, and what an inner step has continued with.
+        It includes the calls and flows that the jobs have returned; for inner steps, that needs feature level 4. It
+        leaves out the jobs before a step that its queue has forgotten, and those that the user may not read.
         """
         return FlowReader(self._connection).progress(self._key)
 
@@ -236,8 +244,9 @@ class FlowHandle(Generic[R]):
         return await AsyncFlowReader(self._connection).progress(self._key)
 
     def cancel(self) -> None:
-        """Cancels all jobs that have not ended, also running ones. It needs `manage` on their queues.
+        """Cancels all jobs that have not ended, also running ones and those that its jobs have continued with.
 
+        The user must have sent the flow, or have `manage` on its queues, which it always needs below feature level 4.
         Once it has begun to cancel, it waits through outages. It raises a rejection only after the remaining jobs.
         """
         FlowReader(self._connection).cancel(self._key)

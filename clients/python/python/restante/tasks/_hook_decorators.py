@@ -17,8 +17,8 @@ _ProcessHook = TypeVar("_ProcessHook", bound=Callable[[], object])
 class Hooks:
     """The decorators of `Tasks` that register hooks. Each raises `TypeError` if its function does not fit.
 
-    Hooks run in the order of their registration, and all but `before_enqueue` may be async. They run in workers, and
-    not when a task is called directly.
+    Hooks run in the order of their registration, and all but `before_enqueue` and `key_scope` may be async. They do
+    not run when a task is called directly.
     """
 
     def __init__(self) -> None:
@@ -56,8 +56,8 @@ class Hooks:
     def before_enqueue(self, hook: _EnqueueHook, /) -> _EnqueueHook:
         """Calls `hook(call, headers)` in the producer for each job, which gets the entries that it adds to `headers`.
 
-        If it raises, so does `enqueue`, and nothing is sent. The jobs of a schedule do not pass through it. Calls
-        that share a `Call.idempotency_key` must get the same headers, except for `traceparent` and `tracestate`.
+        If it raises, so does `enqueue`, and nothing is sent. The jobs of a schedule do not pass through it. These
+        headers do not distinguish calls that share a unique or an idempotency key; `Tasks.key_scope` does.
         """
         self._before_enqueue.append(Hook("before_enqueue", hook, "call", "headers"))
         return hook

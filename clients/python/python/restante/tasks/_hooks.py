@@ -70,7 +70,7 @@ class Hook:
             raise TypeError(f"{self.name} {advice}")
         if is_generator:
             self.function = asynccontextmanager(function) if self.is_async_generator else contextmanager(function)
-        if kind == "before_enqueue" and inspect.iscoroutinefunction(function):
+        if kind in ("before_enqueue", "key_scope") and inspect.iscoroutinefunction(function):
             raise TypeError(f"{self.name} must not be async, because enqueue calls it too")
 
     async def call(self, loop: EventLoop, *arguments: object) -> None:

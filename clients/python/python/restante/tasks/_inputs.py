@@ -20,7 +20,11 @@ _POSTPONE_SECONDS = 1.0
 
 @contextmanager
 def _postponing() -> Iterator[None]:
-    """An outage costs no attempt, and neither does an earlier step that has continued with a job that still runs."""
+    """An outage costs no attempt, and neither does a continuation that still runs.
+
+    The cluster holds a step until the continuations that it knows have ended. It does not know those that were acked
+    below feature level 4.
+    """
     try:
         yield
     except Exception as error:
@@ -44,13 +48,18 @@ def step_arguments(connection: Connection, codec: Codec, job: _native.Delivery) 
     key = (job.queue, job.id)
     try:
         with _postponing():
-            if follows:
+            # Reading a whole input follows its continuations anyway.
+            if follows and (into is None or into in codec.paged):
                 reader.follow_dependencies(key)
             if into is None:
                 return arguments({})
             found = key if takes_members else reader.input(key)
             if isinstance(found, Returned) or into not in codec.paged:
-                return arguments({into: to_json(reader.expand(found))})
+                value = reader.expand(found)
+                if follows and value == []:
+                    # The step before an empty group is not among its members.
+                    reader.follow_dependencies(key)
+                return arguments({into: to_json(value)})
     except JobError as error:
         raise ValueError(f"an earlier step has no result: {error}") from None
     # These reads happen while the task runs, so postponing would start it again.

@@ -33,7 +33,8 @@ class TaskSettings(TypedDict, total=False):
     no_retry_on: type[BaseException] | Iterable[type[BaseException]] | None
     """These exceptions dead-letter the job at once, even if `retry_on` includes them."""
     own_queue_only: bool | None
-    """Workers decline its jobs in other queues, so only those who may send to its own can run it. Default: `False`."""
+    """Workers decline its jobs in other queues, so only those who may send to its own can run it. Default: that
+    of `Tasks`."""
 
 
 class UniqueTaskOptions(UniqueOptions, total=False):
@@ -53,7 +54,7 @@ class FlowOptions(TypedDict, total=False):
     on_failure: OnFailure | None
     """What a failure does to the steps and groups that have no policy of their own. Default: `"wait"`."""
     expect_timeout: Duration | None
-    """A job is dead-lettered if it waits this long for the next of its dependencies to be sent. Default: 5 minutes."""
+    """A flow that is stored only in part fails after waiting this long for the rest. Default: 5 minutes."""
     idempotency_key: str | None
     """Enqueueing the same flow again with this key sends only the jobs that are missing."""
 
@@ -101,6 +102,8 @@ class TaskWorkerOptions(TypedDict, total=False):
     """Like `max_jobs`, for a process whose resident memory exceeds this many bytes. Default: no limit."""
     max_jobs: int | None
     """A process stops after it has started this many jobs, and a supervisor then replaces it. Default: no limit."""
+    lease: Duration | None
+    """How long a lease lasts between extensions, and so how soon a lost worker's jobs return. Default: the queue's."""
     name: str | None
     """The name under which `Queue.consumers` and the console list the worker, beside its host and pid."""
     lookup: Lookup | None

@@ -41,6 +41,7 @@ class Plan:
         self.grace = _options.seconds("grace", given.get("grace", GRACE_SECONDS_DEFAULT), may_be_zero=True)
         self.kill_after = _options.seconds("kill_after", given.get("kill_after", KILL_AFTER_SECONDS_DEFAULT))
         self.timeout = _options.seconds("timeout", given["timeout"]) if "timeout" in given else None
+        self.lease = _options.seconds("lease", given["lease"]) if "lease" in given else None
         self.max_jobs = _options.count("max_jobs", given["max_jobs"]) if "max_jobs" in given else None
         self.max_memory = _options.count("max_memory", given["max_memory"]) if "max_memory" in given else None
         self.health = _health.address(given["health"]) if "health" in given else None
@@ -50,7 +51,7 @@ class Plan:
         self.on_ready = Hook("on_ready", given["on_ready"]) if "on_ready" in given else None
         self._found = dict(tasks._implemented)
         # The tasks that need no call of `find`.
-        self.unrestricted = {name: task for name, task in self._found.items() if not task.settings.own_queue_only}
+        self.unrestricted = {name: it for name, it in self._found.items() if not tasks._is_restricted(it.settings)}
         self._policies: dict[str, tuple[float, int | None]] = {}
         self._check(set(registered))
         # This reads the source files now, before a deploy can replace them.
@@ -86,7 +87,9 @@ class Plan:
 
     def _task_parts(self) -> Iterable[object]:
         for name, task in sorted(self._found.items()):
-            yield name, task.settings.own_queue_only and task.queue, task.function, task._codec.schema
+            yield name, self.tasks._is_restricted(task.settings) and task.queue, task.function, task._codec.schema
+        # This also applies to the tasks of a lookup.
+        yield self.tasks._own_queue_only
         # A hook can decline jobs too.
         yield [hook.function for hook in self.tasks._around]
 
@@ -94,7 +97,7 @@ class Plan:
         """Raises `Decline` if this worker cannot run the job, or `ValueError` if its payload is malformed as well."""
         try:
             task = self._found.get(name) or self._look_up(name)
-            if task.settings.own_queue_only and job.queue != task.queue:
+            if self.tasks._is_restricted(task.settings) and job.queue != task.queue:
                 raise Decline(f"it runs only in its own queue, {task.queue}")
             return task
         except (Decline, AttributeError, ImportError, LookupError, TypeError, ValueError) as error:

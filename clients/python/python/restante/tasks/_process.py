@@ -8,6 +8,7 @@ import secrets
 import signal
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
@@ -19,7 +20,9 @@ from ._log import log
 from ._plan import Plan
 from ._worker import Worker
 
-STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
+# A launcher such as `uv run` forwards a signal that its whole group gets too, so those within this time are one.
+_SAME_SIGNAL_SECONDS = 0.5
 # How long the exit handlers may take in a process whose tasks do not end, and may hold locks that the handlers need.
 BRIEF_EXIT_SECONDS = 2.0
 
@@ -38,7 +41,9 @@ def handling(signals: Iterable[int], handle: Callable[[int], object]) -> Iterato
 
     if threading.current_thread() is not threading.main_thread():
         raise RuntimeError("run_worker handles signals, so it needs the main thread; use background_worker")
-    previous = {number: signal.signal(number, handler) for number in signals}
+    # `nohup` ignores SIGHUP, so that the program outlasts its terminal.
+    ignored = {signal.SIGHUP} if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN else set()
+    previous = {number: signal.signal(number, handler) for number in signals if number not in ignored}
     try:
         yield
     finally:
@@ -49,21 +54,29 @@ def handling(signals: Iterable[int], handle: Callable[[int], object]) -> Iterato
 class StopRequests:
     """The signals that have asked to stop. They are logged later, because a signal handler may interrupt a log call."""
 
-    def __init__(self, grace: float) -> None:
-        self.signals: list[int] = []
-        self._grace = grace
-        self._logged = 0
+    def __init__(self) -> None:
+        self.is_stopping = self.is_forced = False
+        self._first_at = 0.0
+        self._unlogged: list[tuple[str, bool]] = []
 
-    def log(self) -> None:
-        for number in self.signals[self._logged :]:
-            name = signal.Signals(number).name
-            if self._logged == 0:
-                log.info(
-                    "got %s; waiting up to %g s for the running jobs. Repeat it to stop at once", name, self._grace
-                )
-            else:
+    def add(self, number: int) -> None:
+        """SIGQUIT or a second request forces the stop. SIGHUP never does, because a closing terminal repeats it."""
+        is_repeated = self.is_stopping and time.monotonic() - self._first_at >= _SAME_SIGNAL_SECONDS
+        forces = number == signal.SIGQUIT or (is_repeated and number != signal.SIGHUP)
+        if self.is_forced or (self.is_stopping and not forces):
+            return
+        self.is_stopping = True
+        self.is_forced = forces
+        self._first_at = time.monotonic()
+        self._unlogged.append((signal.Signals(number).name, forces))
+
+    def log(self, grace: float) -> None:
+        while self._unlogged:
+            name, forces = self._unlogged.pop(0)
+            if forces:
                 log.warning("got %s; stopping at once", name)
-            self._logged += 1
+            else:
+                log.info("got %s; waiting up to %g s for the running jobs. Repeat it to stop at once", name, grace)
 
 
 def report(problem: str) -> None:
@@ -115,19 +128,22 @@ def _probes(worker: Worker) -> AbstractContextManager[object]:
 
 def run_alone(plan: Plan) -> None:
     worker = Worker(plan, secrets.token_hex(8), "alone")
-    requests = StopRequests(plan.grace)
+    requests = StopRequests()
 
     def stop(number: int) -> None:
-        worker.stop(0 if requests.signals else plan.grace)
-        requests.signals.append(number)
+        requests.add(number)
+        worker.stop(0 if requests.is_forced else plan.grace)
+
+    def tick() -> None:
+        requests.log(plan.grace)
 
     with _probes(worker):
         try:
             worker.prepare()
             with handling(STOP_SIGNALS, stop):
-                if worker.declare(requests.log) and worker.attach(requests.log):
+                if worker.declare(tick) and worker.attach(tick):
                     worker.start()
-                    if not worker.wait(requests.log):
+                    if not worker.wait(tick):
                         run_exit_handlers_briefly(worker)
                         abandon(worker)
                     worker.close()

@@ -20,13 +20,14 @@ from ._application import Application, checked_name
 from ._declarations import name_option
 from ._flows import Runnable
 from ._handle import FlowHandle, TaskHandle
+from ._hooks import Hook
 from ._options import DEFAULT_QUEUE, TaskDefinition, TaskWorkerOptions
 from ._plan import Plan
-from ._sender import QUEUE_DEFAULTS
 from ._task import AsyncTask, Call, SyncTask, Task, Transactions
 
 P = ParamSpec("P")
 R = TypeVar("R")
+_ScopeHook = TypeVar("_ScopeHook", bound=Callable[[], str | None])
 
 
 class _Decorator(Protocol):
@@ -53,6 +54,8 @@ class Tasks(Application):
         release: A version or a commit. Workers of a release that the cluster saw earlier do not undo its declarations.
             Default: `RESTANTE_RELEASE`, or a hash of the declarations.
         complete: Pass `False` if some workers load only a part of the application's schedules and queue settings.
+        own_queue_only: Workers decline a task's jobs in any queue but its own, so the permission to send to one queue
+            does not reach the tasks of another. A task can override this.
 
     Attributes:
         client: The client, in the blocking API.
@@ -65,16 +68,35 @@ class Tasks(Application):
         application: str | None = None,
         release: str | None = None,
         complete: bool = True,
+        own_queue_only: bool = False,
     ) -> None:
         if not isinstance(client, Client | async_client.Client | None):
             raise TypeError(f"argument 'client': expected the result of restante.connect, not {type(client).__name__}")
-        if not isinstance(complete, bool):
-            raise TypeError(f"argument 'complete': expected a bool, not {type(complete).__name__}")
+        for name, flag in {"complete": complete, "own_queue_only": own_queue_only}.items():
+            if not isinstance(flag, bool):
+                raise TypeError(f"argument '{name}': expected a bool, not {type(flag).__name__}")
         application = name_option("application", application)
         release = name_option("release", release)
         if not isinstance(client, Client):
             client = Client((client or connect())._connection)
         super().__init__(client, application, release, complete)
+        self._own_queue_only = own_queue_only
+
+    def key_scope(self, hook: _ScopeHook, /) -> _ScopeHook:
+        """Puts the unique, debounce and idempotency keys of all tasks and flows into the scope that `hook()` returns.
+
+        Calls in different scopes, such as those of two tenants, are never merged, replaced or taken for duplicates.
+        The hook runs in the caller of `enqueue`, for each call that has such a key. If it returns `None`, the key stays
+        as it is. If it raises, so does `enqueue`, and nothing is sent.
+
+        Raises:
+            TypeError: The hook is async, or takes arguments.
+            InvalidArgumentError: The application has such a hook already.
+        """
+        if self._key_scope:
+            raise invalid(f"there is already the {self._key_scope.name}; combine the scopes in one function")
+        self._key_scope = Hook("key_scope", hook)
+        return hook
 
     @overload
     def task(self, function: Callable[P, Coroutine[Any, Any, Runnable[R]]], /) -> AsyncTask[P, R]: ...  # type: ignore[overload-overlap]
@@ -155,16 +177,16 @@ class Tasks(Application):
         """Sets how a queue is declared, and returns its handle: `tasks.queue("emails", max_attempts=10, rate_limit=5)`.
 
         Each process declares a queue before it first uses it, as `Queue.create` does, unless its user lacks the
-        permission. Results are kept for an hour by default; `result_ttl=None` keeps none. Once a worker has declared a
-        setting, only a worker of the same or a newer release changes it.
+        permission. A queue that it creates keeps results for an hour by default; `result_ttl=None` keeps none. In a
+        queue that exists, only the given settings change. Once a worker has declared a setting, only a worker of the
+        same or a newer release changes it.
 
         Raises:
             TypeError, InvalidArgumentError: The name or a setting is not valid. The text names it.
         """
         _native.check_queue(name, settings)
         if settings:
-            self._settings[name] = {**self._settings.get(name, QUEUE_DEFAULTS), **settings}
-            self._given_settings[name] = {**self._given_settings.get(name, {}), **settings}
+            self._settings[name] = {**self._settings.get(name, {}), **settings}
             self._declared.discard(name)
         return self._declaring_handle(name)
 
@@ -220,7 +242,8 @@ class Tasks(Application):
             InvalidArgumentError: The text is not the id of a flow.
         """
         if not isinstance(id, str):
-            return FlowHandle(self._connection, self._codecs, _arguments.job("id", id))
+            job = _arguments.job("id", id, expected='a "QUEUE:ID" string, a job\'s handle or a JobRef')
+            return FlowHandle(self._connection, self._codecs, job)
         if not (parts := re.fullmatch(r"(.+):([0-9]{1,20})", id)):
             raise invalid(f"argument 'id': expected QUEUE:ID, not {id[:200]!r}")
         return FlowHandle(self._connection, self._codecs, (parts[1], int(parts[2])))
@@ -262,15 +285,17 @@ class Tasks(Application):
     ) -> None:
         """Runs a worker on the main thread, as `restante-worker` does. It logs to the logger `restante.tasks`.
 
-        The worker declares the queues and the schedules, and runs jobs until SIGTERM or SIGINT. It then gives back the
-        unstarted jobs, waits up to `grace` for the running ones, and returns. After `grace`, or a second signal, it
-        interrupts those, gives them back without counting their attempts, and ends the process with status 1.
+        The worker declares the queues and the schedules, and runs jobs until SIGTERM, SIGINT or SIGHUP. It then gives
+        back the unstarted jobs, waits up to `grace` for the running ones, and returns. After `grace`, SIGQUIT, or a
+        second SIGTERM or SIGINT at least 0.5 s after the first, it interrupts those, gives them back without counting
+        their attempts, and ends the process with status 1.
 
         A framework with its own registry passes a `lookup`. That is called with the name of each task that is not
         registered here, from any thread, and its answer is kept unless it is `None`. The function that it returns is
         treated as if it were decorated, so `def run(**arguments)` receives the payload's members as plain JSON, and can
         use `current_job`. If `lookup` returns `None`, or raises an error such as `LookupError`, `ImportError` or
-        `ValueError`, the job is left to another worker. One such as `OSError` fails the attempt.
+        `ValueError`, the job is left to another worker. One such as `OSError` fails the attempt. For `own_queue_only`,
+        the queue of a plain function is `default`; return a task of any `Tasks` to name another.
 
             tasks.run_worker(["default"], processes=4, lookup=lambda name: registry.get(name))
 
@@ -312,4 +337,4 @@ def _checked_calls(calls: Iterable[Call[R]]) -> list[Call[R]]:
     calls = list(calls)
     if wrong := set(map(type, calls)) - {Call}:
         raise TypeError(f"argument 'calls': expected the results of task.prepare(...), not {wrong.pop().__name__}")
-    return calls
+    return [call._scoped() for call in calls]

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from ._log import log
-from ._process import STOP_SIGNALS, handling
+from ._process import STOP_SIGNALS, StopRequests, handling
 
 # Has the reloader's pid in the worker that it starts.
 _VARIABLE = "RESTANTE_RELOADER"
@@ -53,25 +53,26 @@ def run(arguments: Sequence[str], folders: Sequence[str]) -> int:
     command = [sys.executable, "-B", "-m", "restante.tasks", *arguments]
     # An edit that is undone restores an earlier release, whose declarations must apply at once.
     environment = {**os.environ, _VARIABLE: str(os.getpid()), "RESTANTE_ACTIVATE_RELEASE": "1"}
-    signals: list[int] = []
+    requests = StopRequests()
     status = 0
-    with handling(STOP_SIGNALS, signals.append):
-        while not signals:
+    with handling(STOP_SIGNALS, requests.add):
+        while not requests.is_stopping:
             before = after = _sources(folders)
-            # In the terminal's session, Ctrl-C would reach the worker twice, which forces it to stop.
+            # In the terminal's session, the worker would get Ctrl-C well before the copy that is forwarded.
             worker = subprocess.Popen(command, env=environment, start_new_session=True)
-            while not signals and (after := _sources(folders)) == before:
+            while not requests.is_stopping and (after := _sources(folders)) == before:
                 if worker.returncode is None and worker.poll() is not None:
                     log.error("the worker has exited with status %s; waiting for a change", worker.returncode)
                 time.sleep(_POLL_SECONDS)
-            if not signals:
+            if not requests.is_stopping:
                 log.info("%s has changed; reloading", min(before.items() ^ after.items())[0])
                 worker.terminate()
-            forwarded = 0
+            forwarded = None
             while worker.poll() is None:
-                if forwarded < len(signals):
-                    worker.terminate()
-                    forwarded += 1
+                number = signal.SIGQUIT if requests.is_forced else signal.SIGTERM
+                if requests.is_stopping and number != forwarded:
+                    worker.send_signal(number)
+                    forwarded = number
                 time.sleep(_POLL_SECONDS / 5)
             status = max(0, worker.wait())
     return status

@@ -30,7 +30,7 @@ def _classes(name: str, given: object) -> tuple[type[BaseException], ...]:
 
 
 class Settings:
-    """Checked `TaskSettings`, with durations in seconds. `None` leaves a setting to the queue or the worker.
+    """Checked `TaskSettings`, with durations in seconds. `None` leaves a setting to the queue, the worker or `Tasks`.
 
     Raises:
         TypeError, InvalidArgumentError: A setting is not valid. The text names it and `task`.
@@ -49,8 +49,8 @@ class Settings:
             self.max_attempts = None if attempts is None else _options.count("max_attempts", attempts, _ATTEMPTS_MAX)
             self._retry_on = _classes("retry_on", given.get("retry_on", BaseException))
             self._no_retry_on = _classes("no_retry_on", given.get("no_retry_on", ())) + (PermanentFailure,)
-            self.own_queue_only = given.get("own_queue_only", False)
-            if not isinstance(self.own_queue_only, bool):
+            self.own_queue_only: bool | None = given.get("own_queue_only")
+            if not isinstance(self.own_queue_only, bool | None):
                 raise TypeError(f"argument 'own_queue_only': expected a bool, not {type(self.own_queue_only).__name__}")
             if self.max_backoff is not None and self.max_backoff < (self.backoff or 0):
                 raise invalid("argument 'max_backoff' is shorter than backoff")

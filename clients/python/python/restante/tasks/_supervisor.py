@@ -27,11 +27,10 @@ _SILENCE_SECONDS = 30.0
 
 
 def _describe(status: int) -> str:
-    return (
-        f"was killed by signal {-status} ({signal.strsignal(-status)})"
-        if status < 0
-        else f"exited with status {status}"
-    )
+    if status >= 0:
+        return f"exited with status {status}"
+    # Most real-time signals have no name.
+    return "was killed by " + next((it.name for it in signal.Signals if it == -status), f"signal {-status}")
 
 
 def _ended() -> Iterator[tuple[int, int]]:
@@ -47,7 +46,7 @@ class _Supervisor:
         self._processes = processes
         self._children: list[Child] = []
         self._settlers: set[int] = set()
-        self._requests = StopRequests(plan.grace)
+        self._requests = StopRequests()
         self._listener: socket.socket | None = None
         self._was_ready = False
         self._next_start = 0.0
@@ -58,7 +57,7 @@ class _Supervisor:
     def run(self) -> bool:
         """Returns whether the processes have started, and have finished their jobs when they were stopped."""
         with (
-            handling(STOP_SIGNALS, self._requests.signals.append),
+            handling(STOP_SIGNALS, self._requests.add),
             _health.serving(self._plan.health, self._liveness, self._is_ready) as self._listener,
         ):
             _subprocesses.adopt_orphans(True)
@@ -79,7 +78,7 @@ class _Supervisor:
         since = time.monotonic() - _SILENCE_SECONDS
         statuses = [it.status for it in self._children.copy() if it.heard >= since]
         # A process that finishes its jobs before it is replaced still works.
-        return not self._requests.signals and any(it.is_ready or it.draining_jobs for it in statuses)
+        return not self._requests.is_stopping and any(it.is_ready or it.draining_jobs for it in statuses)
 
     def _close_inherited(self) -> None:
         for child in self._children:
@@ -134,7 +133,7 @@ class _Supervisor:
     def _keep_running(self) -> bool:
         """Returns `True` after a signal, or `False` if a process has failed before any was ready."""
         log.info("supervising %d worker processes", self._processes)
-        while not self._requests.signals:
+        while not self._requests.is_stopping:
             self._replenish()
             for child, status in self._reap():
                 if status != 0 and not self._was_ready:
@@ -153,8 +152,8 @@ class _Supervisor:
         for child in self._children:
             child.tell("stop")
         while self._children or self._settlers:
-            self._requests.log()
-            if len(self._requests.signals) > 1 and not forced:
+            self._requests.log(self._plan.grace)
+            if self._requests.is_forced and not forced:
                 deadline = min(deadline, time.monotonic())
                 forced = True
                 for child in self._children:

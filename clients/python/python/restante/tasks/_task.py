@@ -11,17 +11,18 @@ from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack, cas
 
 from .. import _native
 from .._errors import LimitExceededError, OutcomeUnknownError, RejectedError, invalid
-from .._flow_format import continuation
+from .._flow_format import CONTINUES_HEADER, FORMER_KEY_HEADER, PARENT_HEADER, continuation, is_relation, relation
 from .._jobs import JobRef
 from .._message import Message, native_options
 from .._sync.enqueuing import Enqueued
 from .._sync.job import Job
 from .._types import Address
-from . import _spans
+from . import _current, _keys, _spans
 from ._codec import Codec
 from ._flow_plan import Stage, TaskStage
 from ._flows import Runnable, Step
 from ._handle import TaskHandle
+from ._log import log
 from ._options import TaskOptions, check_names, merge, take_unique_on
 from ._sender import Sender
 from ._settings import Settings
@@ -33,10 +34,8 @@ R = TypeVar("R", covariant=True)
 
 # How often the next step of a chain is sent again while its queue is full.
 _RESEND_SECONDS = 1.0
-
-
-def _key_text(value: object) -> str:
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False, sort_keys=True)
+_HEADERS_SINCE_0_4 = frozenset({CONTINUES_HEADER, PARENT_HEADER, FORMER_KEY_HEADER, "idempotency-ignore"})
+_OWN_RUN_ADVICE = 'a job gets a next run with its own key from feature level 4; until then, use unique="until_started"'
 
 
 class _QueueOfTasks(Address):
@@ -102,24 +101,27 @@ class Task(Generic[P, R]):
             raise invalid("argument 'depends_on': a unique or debounced job cannot wait for others")
         if any(name.lower() in ("task", "content-type") for name, _ in native["headers"]):
             raise invalid("argument 'headers': a task sets the headers task and content-type itself")
+        native["headers"] = [header for header in native["headers"] if not is_relation(header[0])]
         self._options = {**options, "headers": native["headers"]}
         if "depends_on" in native:
             self._options["depends_on"] = [JobRef(*job) for job in native["depends_on"]]
         native["headers"] = [("task", self.name), ("content-type", "application/json"), *native["headers"]]
         self._native_options = native
 
-    def _unique_options(self, payload: bytes) -> dict[str, Any]:
-        key = self._native_options.get("unique_key")
+    def _unique_options(self, payload: bytes, scope: str) -> dict[str, Any]:
+        options = dict(self._native_options)
+        key = options.get("unique_key")
         names = self._unique_on
         if key is None:
             defaults = self._codec.defaults if self._defaults is None else self._defaults
             arguments = {name: it for name, it in json.loads(payload).items() if names is None or name in names}
-            for name in arguments.keys() & defaults.keys():
-                # The texts are compared, because `True == 1`.
-                if _key_text(arguments[name]) == _key_text(defaults[name]):
-                    del arguments[name]
-            key = _key_text(arguments)
-        return {**self._native_options, "unique_key": f"{self.name}\n{key}"}
+            key, former = _keys.of_arguments(arguments, defaults)
+            # A job that release 0.3 has sent belongs to no scope.
+            if former != key and not scope:
+                header = FORMER_KEY_HEADER, _native.hash_key(f"{self.name}\n{former}".encode())
+                options["headers"] = [*options["headers"], header]
+        options["unique_key"] = _keys.scoped(scope, f"{self.name}\n{key}")
+        return options
 
     def options(self, **options: Unpack[TaskOptions]) -> Self:
         """Returns a copy of the task that enqueues with these options: `add.options(delay=60).enqueue(1, 2)`.
@@ -173,6 +175,9 @@ class Task(Generic[P, R]):
         return self._handle((id, False, False, None))
 
     def _handle(self, enqueued: Enqueued) -> TaskHandle[R]:
+        id, _, is_merged, _ = enqueued
+        if is_merged and (running := _current.execution.get(None)) and running.job.id == id:
+            log.warning("a call of task %s was merged into the job that enqueued it: %s", self.name, _OWN_RUN_ADVICE)
         return TaskHandle(self._tasks._connection, self._codec, self.queue, enqueued)
 
 
@@ -194,7 +199,7 @@ class Implemented(Task[P, R]):
 
     def options(self, **options: Unpack[TaskOptions]) -> Self:
         """See `Task.options`. A task with `own_queue_only` cannot be given another queue."""
-        if self.settings.own_queue_only and options.get("queue", self.queue) != self.queue:
+        if self._tasks._is_restricted(self.settings) and options.get("queue", self.queue) != self.queue:
             raise invalid(f"argument 'queue': task {self.name} has own_queue_only, so it runs only in {self.queue}")
         return super().options(**options)
 
@@ -224,12 +229,16 @@ class Call(Runnable[R]):
         payload: The arguments as a JSON object.
     """
 
-    __slots__ = ("_options", "payload", "task")
+    __slots__ = ("_options", "_scope", "payload", "task")
 
-    def __init__(self, task: Task[..., R], payload: bytes) -> None:
+    def __init__(self, task: Task[..., R], payload: bytes, _scope: str | None = None) -> None:
         self.task = task
         self.payload = payload
-        self._options = task._unique_options(payload) if task._is_unique else task._native_options
+        # The scope of its keys, which is empty if there is none, and `None` until `_scoped` has asked for it.
+        self._scope = _scope
+        self._options = task._unique_options(payload, _scope or "") if task._is_unique else task._native_options
+        if _scope and (key := self._options.get("idempotency_key")) is not None:
+            self._options = {**self._options, "idempotency_key": _keys.scoped(_scope, key)}
 
     def __repr__(self) -> str:
         return f"<Call of {self.task.name!r}>"
@@ -238,9 +247,18 @@ class Call(Runnable[R]):
         return self.task._tasks, [TaskStage(self, None)]
 
     def _with(self, payload: bytes, **options: object) -> Call[R]:
-        call = Call(self.task, payload)
+        call = Call(self.task, payload, self._scoped()._scope)
         call._options = {**call._options, **options} if options else call._options
         return call
+
+    def _scoped(self) -> Call[R]:
+        """Returns the call with its task's keys in the current scope, unless they are in one already."""
+        task = self.task
+        if task._tasks._key_scope is None or self._scope is not None:
+            return self
+        if not task._is_unique and "idempotency_key" not in task._native_options:
+            return self
+        return Call(task, self.payload, task._tasks._current_scope())
 
     def _as_step(self, into: str) -> Step[Any, R]:
         return Step(self.task._tasks, [TaskStage(self, into)])
@@ -252,7 +270,7 @@ class Call(Runnable[R]):
 
     @property
     def idempotency_key(self) -> str | bytes | None:
-        """Its idempotency key. In `Tasks.before_enqueue`, that includes one from its flow or from a worker."""
+        """Its idempotency key. In `Tasks.before_enqueue`, it has its scope, and may be from a flow or a worker."""
         return self._options.get("idempotency_key")
 
     @property
@@ -261,42 +279,79 @@ class Call(Runnable[R]):
         return _QueueOfTasks(self.queue, self.task._tasks), Message._wrap(self._encode())
 
     def _encode(self, headers: Mapping[str, str] | None = None) -> _native.Message:
-        options = self._options
+        return _native.Message(self.payload, self._message_options(headers))
+
+    def _encode_former(self) -> _native.Message:
+        options = self._message_options(None)
+        headers = [header for header in options["headers"] if header[0] not in _HEADERS_SINCE_0_4]
+        return _native.Message(self.payload, {**options, "headers": headers})
+
+    def _message_options(self, headers: Mapping[str, str] | None) -> dict[str, Any]:
+        call = self._scoped()
+        options = call._options
         hooks = self.task._tasks._before_enqueue
         if hooks or _spans.sentry:
             headers = dict(headers or {})
             if _spans.sentry:
                 _spans.sentry.add_headers(headers, has_key="idempotency_key" in options)
             for hook in hooks:
-                hook.function(self, headers)
+                hook.function(call, headers)
                 if any(str(name).lower() in ("task", "content-type") for name in headers):
                     raise invalid(f"the {hook.name} must not set the headers task and content-type")
         if headers:
+            headers = {name: value for name, value in headers.items() if not is_relation(name)}
+            if "idempotency_key" in options:
+                headers = _keys.with_ignored(headers, options["headers"])
             kept = [header for header in options["headers"] if header[0] not in headers]
             options = {**options, "headers": [*kept, *headers.items()]}
-        return _native.Message(self.payload, options)
+        if self.task._is_unique and (running := _current.execution.get(None)) and self._needs_parent(running):
+            name, parent = relation(PARENT_HEADER, running.job)
+            if continued := running.job.header(CONTINUES_HEADER):
+                parent += "," + continued.rpartition(":")[2]
+            options = {**options, "headers": [*options["headers"], (name, parent)]}
+        return options
+
+    def _needs_parent(self, running: _current.RunningJob) -> bool:
+        continues = running.job.header(CONTINUES_HEADER) is not None
+        if any(name == CONTINUES_HEADER for name, _ in self._options["headers"]):
+            return continues
+        # Below feature level 4, the header keeps two jobs from sending the same idempotency key. So such a call has it
+        # only if it could be merged into the running job, or into one that has continued with that.
+        may_merge = running.name == self.task.name or continues
+        return may_merge or "idempotency_key" not in self._options
 
     def _enqueue_after(self, job: _native.Delivery) -> bytes:
-        call = self
+        call = self._scoped()
+        options: dict[str, object] = {"headers": [*call._options["headers"], relation(CONTINUES_HEADER, job)]}
         if "idempotency_key" not in self._options:
             identity = job.queue, job.id, job.producer, job.sequence, self.task.name, self.queue, self.payload
-            key = hashlib.sha256(repr(identity).encode()).hexdigest()[:32]
-            call = self._with(self.payload, idempotency_key=key)
+            options["idempotency_key"] = hashlib.sha256(repr(identity).encode()).hexdigest()[:32]
+        call = call._with(self.payload, **options)
         while True:
             try:
-                step = call._send()
+                step = call._send_or_find_former()
                 if (step.queue, step.id) == (job.queue, job.id):
-                    raise ValueError('it was merged into the job that returned it; use unique="until_started"')
+                    advice = _OWN_RUN_ADVICE if step.merged else "give it another idempotency_key"
+                    raise ValueError(f"it was merged into the job that returned it; {advice}")
                 return continuation(step)
             except (LimitExceededError, OutcomeUnknownError) as error:
                 # Failing the attempt would repeat work that is done.
                 if error.code == "payload_too_large" or Job(job).wait_for_interruption(_RESEND_SECONDS):
                     raise
             except RejectedError as error:
-                if call is self or error.code != "key_reused":
+                if "idempotency_key" in self._options or error.code != "key_reused":
                     raise
                 # An earlier attempt has enqueued it with other headers or options.
                 return continuation(None)
+
+    def _send_or_find_former(self) -> TaskHandle[R]:
+        try:
+            return self._send()
+        except RejectedError as error:
+            if error.code != "key_reused":
+                raise
+        # A worker of release 0.3 may have run the earlier attempt.
+        return self.task._handle(self.task._tasks._enqueuer.send(self.queue, self._encode_former()))
 
     def enqueue(self) -> TaskHandle[R]:
         """Enqueues a job for this call. See `Task.enqueue`.
@@ -304,7 +359,8 @@ class Call(Runnable[R]):
         In a transaction, a call of a Django task is enqueued when that commits.
         """
         if transactions := self.task._transactions:
-            return transactions.defer([self], lambda: [self._send()])[0]
+            call = self._scoped()
+            return transactions.defer([call], lambda: [call._send()])[0]
         return self._send()
 
     def _send(self) -> TaskHandle[R]:
@@ -319,7 +375,8 @@ class Call(Runnable[R]):
     async def aenqueue(self) -> TaskHandle[R]:
         """Like `enqueue`, for asyncio."""
         if transactions := self.task._transactions:
-            return (await transactions.adefer([self], lambda: [self._send()]))[0]
+            call = self._scoped()
+            return (await transactions.adefer([call], lambda: [call._send()]))[0]
         enqueuer = self.task._tasks._async_enqueuer
         if _spans.active is None:
             return self.task._handle(await enqueuer.send(self.queue, self._encode()))

@@ -109,7 +109,7 @@ class Worker(WorkerState):
     def _open(self) -> None:
         plan = self.plan
         options = _arguments.without_none(
-            {"name": plan.name, "max_jobs": plan.max_jobs, "weights": plan.weights or None}
+            {"name": plan.name, "max_jobs": plan.max_jobs, "lease": plan.lease, "weights": plan.weights or None}
         )
         with naming("queue", " or ".join(plan.queues)):
             self._native = wait(plan.tasks._connection.native.worker(plan.queues, plan.concurrency, options))

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 import restante
+from restante.django import prepare
 from restante.django._api import TaskContext
 from restante.tasks import current_job
 
@@ -46,7 +47,14 @@ def hopeless(how: str) -> object:
     calls.append(how)
     if how == "permanent":
         raise restante.PermanentFailure("no such customer")
-    return {"large": "x" * 300_000, "set": {1}}[how]
+    return {"large": "x" * 300_000, "set": {1}, "call": prepare(note, 1)}[how]
+
+
+@task(unique="until_ended")
+def poll() -> None:
+    calls.append("poll")
+    if len(calls) < 3:
+        poll.enqueue()
 
 
 def with_mailer(function: Callable[..., object]) -> Callable[..., object]:
