@@ -298,7 +298,7 @@ def test_only_returned_jobs_name_their_job(app: App) -> None:
     eventually(lambda: len(app.headers) == 3)
     related = {task: {name: it[name] for name in it if name.endswith("-job")} for task, it in app.headers.items()}
     job = "{}:{}".format(*second)
-    assert related == {"page": {}, "echo": {"parent-job": job}, "add": {"continues-job": job}}
+    assert related == {"page": {}, "echo": {"parent-job": f"{job},{first.id}"}, "add": {"continues-job": job}}
 
 
 @pytest.mark.parametrize("is_first_former", [False, True])

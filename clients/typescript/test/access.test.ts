@@ -134,6 +134,7 @@ test("a token file is needed at first, and retried later", async () => {
     for (const damage of [() => rmSync(file), () => writeFileSync(file, "\\n")]) {
       writeFileSync(file, process.env.SECRET);
       const [brief, patient] = [connect({ timeoutMs: 1000 }), connect({ timeoutMs: 60000 })];
+      await Promise.all([brief.queues(), patient.queues()]);
       damage();
       try { connect(); } catch (error) { report(error); }
       const waiting = patient.queues();

@@ -347,7 +347,14 @@ test("the progress of a task's job has the state of its continuation", async (t)
   assert.equal((await cancelled.progress()).state, "cancelled");
   await inner.resume();
   assert.deepEqual([await kept.result(), (await kept.progress()).state], [3, "acked"]);
-  await assert.rejects(tasks.flow({ queue: inner.name, id: 2 ** 40 }).progress(), /resultTtlMs.*maxResultBytes/);
+});
+
+test("the error for a forgotten job names the settings that keep results", async (t) => {
+  const { tasks, page, start } = setUp(t);
+  await start();
+  const job = await page.enqueue({ n: 1 });
+  await until(async () => (await job.info()).state === "forgotten");
+  await assert.rejects(tasks.flow(job).progress(), /resultTtlMs.*maxResultBytes/);
 });
 
 test("a key is held until the continuation has ended", async (t) => {

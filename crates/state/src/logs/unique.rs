@@ -114,9 +114,10 @@ impl Logs<'_> {
         self.first_in_line(log, unique)?.map_or(Ok(()), |first| self.end_wait_for_turn(first.admits))
     }
 
+    /// A job that was cancelled with its account is left where the sweep will find it.
     fn end_wait_for_turn(&mut self, job: JobKey) -> io::Result<()> {
         if self.catalog.owner_of(LogId(job[0])).is_some()
-            && self.index.is_waiting(job)?
+            && self.scheduled_copy(job)?.is_some_and(|it| it.is_waiting && !self.is_cancelled(&it))
             && let Some(delayed) = self.unschedule(job)?
         {
             self.reschedule(Deadline::elapsed(self.catalog.time), Delayed { is_waiting: false, ..delayed })?;

@@ -250,7 +250,7 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::DeleteCursor { topic: topic(), name: cursor() }, subscribe().unless("manage topic:{topic}")),
         (Operation::CancelScheduled { to: Address::Queue(queue()), id: None }, manage()),
         (Operation::CancelScheduled { to: Address::Broadcast, id: None }, needs("manage client:*")),
-        (Operation::CancelJob { queue: queue(), job: Id(fixture.job) }, manage()),
+        (Operation::CancelJob { queue: queue(), job: Id(fixture.job) }, manage().unless("send queue:{queue}")),
         (Operation::ChangeJobs(Box::new(JobChange { queue: queue(), action: JobAction::Delete, jobs: vec![Id(fixture.job)], states: vec![], as_of: None })), manage()),
         (Operation::PauseQueue { queue: queue(), duration_ms: 3_600_000 }, needs("consume queue:{queue}")),
         (Operation::RunNow { queue: queue(), job: Some(Id(fixture.job)) }, manage()),

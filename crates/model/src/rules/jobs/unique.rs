@@ -237,7 +237,10 @@ impl Model {
     }
 
     fn end_wait_for_turn(&mut self, job: JobKey) {
-        if let Some(key) = self.queue_of(job).and(self.scheduled_copy(job)).filter(|key| self.scheduled[key].is_waiting)
+        if let Some(key) = self
+            .queue_of(job)
+            .and(self.scheduled_copy(job))
+            .filter(|key| self.scheduled[key].is_waiting && !self.is_cancelled(&self.scheduled[key]))
         {
             self.scheduled[&key].is_waiting = false;
             self.scheduled[&key].due = Deadline::Elapsed(self.now.elapsed);
