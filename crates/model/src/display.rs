@@ -118,6 +118,9 @@ impl fmt::Display for Event {
             Self::Continued { place, message, by } => {
                 write!(f, "{message} in {place} continues as job {} of {}", by.id, by.queue)
             }
+            Self::PriorityRaised { place, stored, .. } => {
+                write!(f, "a merge raised the priority of {} in {place} to {}", stored.message, stored.message.priority)
+            }
             Self::WaitEnded { place, message, cause } => write!(f, "the wait of {message} for {place} ended: {cause}"),
             Self::Scheduled { delayed: Delayed { stored, to, due, .. } } => {
                 write!(f, "{} was scheduled for {to} at {due}", stored.message)

@@ -261,6 +261,8 @@ pub enum Event {
     WaitEnded { place: Place, message: Arc<Message>, cause: WaitEnd },
     /// A job that is about to be acked was linked to its continuation `by`.
     Continued { place: Place, message: Arc<Message>, by: restante_proto::job::dependencies::JobRef },
+    /// A send was merged into a queued job, and has raised its priority. `stored` has the new one.
+    PriorityRaised { place: Place, offset: Offset, stored: Stored },
     /// A will is due. Its copies follow.
     WillPublished { namespace: NamespaceId, message: Arc<Message> },
     /// The last value of a topic was set, or was cleared or has expired.
@@ -319,6 +321,7 @@ impl Event {
             | Self::Removed { stored, .. }
             | Self::AttemptFailed { stored, .. }
             | Self::Suspected { stored, .. }
+            | Self::PriorityRaised { stored, .. }
             | Self::Leased { stored, .. } => Some(&stored.message),
             Self::Scheduled { delayed } | Self::Unscheduled { delayed, .. } => Some(&delayed.stored.message),
             Self::Skipped { message, .. }
@@ -348,6 +351,7 @@ impl Event {
             | Self::Suspected { place, .. }
             | Self::WaitEnded { place, .. }
             | Self::Continued { place, .. }
+            | Self::PriorityRaised { place, .. }
             | Self::BackoffEnded { place, .. }
             | Self::Leased { place, .. }
             | Self::LeaseExtended { place, .. }

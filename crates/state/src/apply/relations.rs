@@ -296,7 +296,7 @@ fn send_unique(
     match (replaced, last.map(|last| [log.0, last.id.0])) {
         (Some((last, _)), _) => remove_replaced(logs, key, last.id, id, emit)?,
         // The new job must not wait for one whose sender may no longer send it.
-        (None, Some(last)) if holds_keys && !logs.is_under_way(last)? => logs.leave_line(last)?,
+        (None, Some(last)) if holds_keys && !logs.is_live(last)? => logs.leave_line(last)?,
         _ => {}
     }
     logs.insert_node(job, node)?;

@@ -76,7 +76,7 @@ impl Logs<'_> {
         match self.index.jobs.unique.get(row)?.map(|last| [log, last.id.0]) {
             None => self.index.jobs.unique.insert(row, UniqueJob { id: Id(id), since: self.catalog.time }),
             // A job from an earlier release, or one that is unique until it starts, is in no line by itself.
-            Some(last) if last != job && self.first_in_line(log, unique)?.is_none() && self.is_under_way(last)? => {
+            Some(last) if last != job && self.first_in_line(log, unique)?.is_none() && self.is_live(last)? => {
                 self.join_line(last, last)?;
             }
             Some(_) => {}
@@ -90,7 +90,7 @@ impl Logs<'_> {
     }
 
     /// Whether a job is active, and is not about to be cancelled or suspended.
-    pub(crate) fn is_under_way(&self, job: JobKey) -> io::Result<bool> {
+    pub(crate) fn is_live(&self, job: JobKey) -> io::Result<bool> {
         Ok(self.index.jobs.node(job)?.is_active() && (self.index.due.get(job)?.is_none() || self.will_deliver(job)?))
     }
 

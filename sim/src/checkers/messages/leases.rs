@@ -20,7 +20,7 @@ type Verdict = Result<(), (Guarantee, &'static str)>;
 
 /// A message in a queue.
 struct Pending<'a> {
-    /// The copy as it arrived.
+    /// The copy as it arrived, or as a merge has left it.
     stored: &'a Stored,
     /// While it is leased, the elapsed time before which the lease must not expire, in milliseconds.
     leased_until: Option<u64>,
@@ -189,6 +189,11 @@ impl<'a> Queue<'a> {
         match event {
             Event::Stored { offset, stored, .. } => {
                 self.messages.insert(*offset, Pending { stored, leased_until: None, passed_by: BTreeSet::new() });
+            }
+            Event::PriorityRaised { offset, stored, .. } => {
+                if let Some(pending) = self.messages.get_mut(offset) {
+                    *pending = Pending { stored, leased_until: pending.leased_until, passed_by: BTreeSet::new() };
+                }
             }
             Event::Removed { offset, .. } => _ = self.messages.remove(offset),
             Event::Leased { place, consumer, tag, lease, stored } => {

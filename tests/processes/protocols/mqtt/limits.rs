@@ -132,3 +132,22 @@ fn changes_of_subscriptions_behind_an_unacked_message_count_against_the_quota() 
         [QoS::Level0, QoS::Level1].repeat(50).into_iter().map(|qos| client.try_subscribe("t", options(qos)));
     assert!(codes.any(|code| code == v5::SubscribeReasonCode::QuotaExceeded));
 }
+
+#[test]
+fn message_that_is_too_large_for_a_consumer_is_not_dead_lettered_back_to_its_queue() {
+    let (cluster, address) = single();
+    let api = Api(address.clone());
+    cluster.run(&["queue", "declare", "jobs", "--argument", "x-dead-letter-exchange=amq.fanout"]).ok();
+    cluster.run(&["queue", "create", "failed"]).ok();
+    for queue in ["jobs", "failed"] {
+        cluster.run(&["binding", "add", "amq.fanout", "--queue", queue]).ok();
+    }
+    let mut connect = clean("small");
+    connect.properties.max_packet_size = Some(500);
+    let mut consumer = Client::connect(&address, &connect, false);
+    consumer.subscribe("$queue/jobs", QoS::Level1);
+    cluster.run(&["queue", "send", "jobs", &"x".repeat(1000)]).ok();
+    let dead = wait_for("the dead letter", || api.get("/queues/failed/messages")["messages"].get(0).cloned());
+    assert_eq!(dead["deaths"][0]["reason"], "delivery_limit");
+    assert_eq!(api.get("/queues/jobs")["stats"]["counters"]["received"], 1);
+}

@@ -14,7 +14,7 @@ use crate::rules::destinations::capacity::Load;
 use crate::rules::sending::delays::NEVER;
 use crate::state::{Location, later};
 use crate::{
-    Deadline, Delayed, Destination, Exclusion, JobKey, Message, Model, Node, Owner, Removal, UniqueKey, Verdict,
+    Deadline, Delayed, Destination, Event, Exclusion, JobKey, Message, Model, Node, Owner, Removal, UniqueKey, Verdict,
 };
 
 impl Model {
@@ -87,7 +87,7 @@ impl Model {
             if let Some(record) = self.last_record(queue).filter(|_| has_room) {
                 record.details.replaced_by = Some(id);
             }
-        } else if let Some((last, _)) = last.filter(|(last, _)| !self.is_under_way(*last)) {
+        } else if let Some((last, _)) = last.filter(|(last, _)| !self.is_live(*last)) {
             self.leave_line(last);
         }
         self.nodes.put(job, node);
@@ -119,7 +119,7 @@ impl Model {
             return mode == UniqueMode::UntilEnded;
         }
         match self.locate(of, job.1) {
-            Some(Location::Scheduled(_)) => self.is_under_way(job),
+            Some(Location::Scheduled(_)) => self.is_live(job),
             Some(at @ Location::Queued(offset)) => {
                 let has_started = of.messages[&offset].is_leased() || of.messages[&offset].history.deliveries > 0;
                 let is_ending =
@@ -169,9 +169,11 @@ impl Model {
             {
                 let of = &mut self.destinations[&queue];
                 Arc::make_mut(&mut of.messages[&offset].message).priority = options.priority;
+                let raised = Event::PriorityRaised { place: of.place(), offset, stored: of.messages[&offset].clone() };
                 if of.messages[&offset].is_eligible() && !of.waits_for_key(offset) {
                     self.make_ready(queue, offset);
                 }
+                self.emit(raised);
             }
             _ => {}
         }
@@ -187,7 +189,7 @@ impl Model {
     }
 
     /// Whether a job is active, and is not about to be cancelled or suspended.
-    fn is_under_way(&self, job: JobKey) -> bool {
+    fn is_live(&self, job: JobKey) -> bool {
         let delayed = self.scheduled_copy(job).map(|key| &self.scheduled[&key]);
         self.nodes[&job].is_active() && delayed.is_none_or(|it| !self.is_cancelled(it) && self.is_permitted(it))
     }
@@ -209,7 +211,7 @@ impl Model {
         let queue = of.id;
         match of.queue.unique.get(&key).map(|(last, _)| (job.0, *last)) {
             None => self.destinations[&queue].queue.unique.put(key.clone(), (job.1, self.now.elapsed)),
-            Some(last) if last != job && self.first_in_line(job.0, &key).is_none() && self.is_under_way(last) => {
+            Some(last) if last != job && self.first_in_line(job.0, &key).is_none() && self.is_live(last) => {
                 self.join_line(last, last);
             }
             Some(_) => {}
