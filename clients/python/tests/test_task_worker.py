@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, TypeAlias
 
 import pytest
@@ -14,7 +15,7 @@ from harness import free_port
 from support import Cluster, Program, eventually, is_alive
 
 import restante
-from restante.tasks import TaskHandle
+from restante.tasks import TaskHandle, _process
 
 WORKER = Path(sysconfig.get_path("scripts"), "restante-worker")
 MODES = pytest.mark.parametrize("mode", [["--processes", "0"], ["--processes", "1"]], ids=["alone", "supervised"])
@@ -336,3 +337,18 @@ def test_silent_process_loses_its_lease_and_then_ends_the_task(
     worker.await_error("(lease_lost)")
     eventually(lambda: not any(map(is_alive, pids)))
     assert handle.wait().state == "acked"
+
+
+def test_signal_that_interrupts_the_handler_of_another_is_the_same_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    requests = _process.StopRequests()
+    pending = [signal.SIGTERM]
+
+    def monotonic() -> float:
+        if requests.is_stopping and pending:
+            requests.add(pending.pop())
+        return 1000.0
+
+    monkeypatch.setattr(_process, "time", SimpleNamespace(monotonic=monotonic))
+    requests.add(signal.SIGTERM)
+    requests.add(signal.SIGTERM)
+    assert (requests.is_stopping, requests.is_forced, pending) == (True, False, [])

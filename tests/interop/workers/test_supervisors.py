@@ -24,6 +24,8 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.fixture(params=SUPERVISORS)
 def worker(request: pytest.FixtureRequest, cluster: Cluster) -> Iterator[Worker]:
+    # If the tests run under `nohup`, a worker would inherit that SIGHUP is ignored.
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)
     with tempfile.TemporaryDirectory() as directory:
         worker = Worker(request.param, cluster, Path(directory, "driver"), log=Path(directory, "log"))
         yield worker

@@ -55,28 +55,38 @@ class StopRequests:
     """The signals that have asked to stop. They are logged later, because a signal handler may interrupt a log call."""
 
     def __init__(self) -> None:
-        self.is_stopping = self.is_forced = False
-        self._first_at = 0.0
-        self._unlogged: list[tuple[str, bool]] = []
+        # A signal handler may interrupt another one, so each only appends to this.
+        self._signals: list[tuple[float, int]] = []
+        self._has_logged_stop = self._has_logged_force = False
 
     def add(self, number: int) -> None:
+        self._signals.append((time.monotonic(), number))
+
+    @property
+    def is_stopping(self) -> bool:
+        return bool(self._signals)
+
+    @property
+    def is_forced(self) -> bool:
+        return self._forcing() is not None
+
+    def _forcing(self) -> int | None:
         """SIGQUIT or a second request forces the stop. SIGHUP never does, because a closing terminal repeats it."""
-        is_repeated = self.is_stopping and time.monotonic() - self._first_at >= _SAME_SIGNAL_SECONDS
-        forces = number == signal.SIGQUIT or (is_repeated and number != signal.SIGHUP)
-        if self.is_forced or (self.is_stopping and not forces):
-            return
-        self.is_stopping = True
-        self.is_forced = forces
-        self._first_at = time.monotonic()
-        self._unlogged.append((signal.Signals(number).name, forces))
+        for at, number in self._signals:
+            is_repeated = at - self._signals[0][0] >= _SAME_SIGNAL_SECONDS
+            if number == signal.SIGQUIT or (is_repeated and number != signal.SIGHUP):
+                return number
+        return None
 
     def log(self, grace: float) -> None:
-        while self._unlogged:
-            name, forces = self._unlogged.pop(0)
-            if forces:
-                log.warning("got %s; stopping at once", name)
-            else:
-                log.info("got %s; waiting up to %g s for the running jobs. Repeat it to stop at once", name, grace)
+        if self._signals and not self._has_logged_stop:
+            self._has_logged_stop = True
+            if (first := signal.Signals(self._signals[0][1])) != signal.SIGQUIT:
+                message = "got %s; waiting up to %g s for the running jobs. Repeat it to stop at once"
+                log.info(message, first.name, grace)
+        if not self._has_logged_force and (number := self._forcing()) is not None:
+            self._has_logged_force = True
+            log.warning("got %s; stopping at once", signal.Signals(number).name)
 
 
 def report(problem: str) -> None:
