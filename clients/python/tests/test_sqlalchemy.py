@@ -171,6 +171,19 @@ def test_concurrent_relays_keep_the_order(app: Application, lease: int, monkeypa
     assert sorted(app.sent(), key=lambda it: it % 20) == sorted(range(200), key=lambda it: it % 20)
 
 
+def test_flush_sends_the_rows_that_another_relay_has_left(app: Application, monkeypatch: pytest.MonkeyPatch) -> None:
+    app.commit(app.call(1), app.call(2))
+    lease = table.Table.lease
+
+    def lease_after_another_relay(self: table.Table, ids: list[int]) -> list[table.Row]:
+        if len(ids) == 2:
+            lease(self, ids[:1])
+        return lease(self, ids)
+
+    monkeypatch.setattr(table.Table, "lease", lease_after_another_relay)
+    assert (app.outbox.flush(), app.sent()) == (1, [2])
+
+
 @pytest.mark.parametrize("batch", [1, 500])
 def test_rejected_job_holds_up_only_its_key(app: Application, batch: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(table, "BATCH_ROWS", batch)

@@ -112,9 +112,11 @@ class Relay:
         with self._connect() as table:
             total = 0
             last = table.last_id() or 0
-            while sent := self._send_up_to(table, last):
+            while True:
+                sent, was_contended = self._send_up_to(table, last)
                 total += sent
-            return total
+                if not sent and not was_contended:
+                    return total
 
     def with_advice(self, status: OutboxStatus) -> OutboxStatus:
         if not status.stranded:
@@ -150,17 +152,22 @@ class Relay:
                 self._reported.update(status.stranded)
                 log.warning("%s", status.advice)
         last = table.last_id()
-        sent = 0 if last is None else self._send_up_to(table, last)
+        sent, was_contended = (0, False) if last is None else self._send_up_to(table, last)
         with state.changed:
+            state.is_woken |= was_contended
             state.changed.wait_for(lambda: sent or state.is_woken or state.is_closing, _POLL_SECONDS)
             is_idle = last is None and not was_woken and not state.workers
             if not state.is_woken and (is_idle or state.is_closing):
                 state.thread = None
             return state.thread is not None
 
-    def _send_up_to(self, table: Table, last: int) -> int:
-        """Tries each row at most once, so that any number of rejected rows cannot starve the later ones."""
+    def _send_up_to(self, table: Table, last: int) -> tuple[int, bool]:
+        """Tries each row at most once, so that any number of rejected rows cannot starve the later ones.
+
+        Returns the number of jobs sent, and whether another relay took a part of a batch, whose rest is then still due.
+        """
         sent = 0
+        was_contended = False
         producer = None
         with ExitStack() as stack:
             for ids in table.batches(last):
@@ -176,10 +183,8 @@ class Relay:
                         table.settle(rows, batch.sent, batch.rejected)
                     sent += len(batch.sent)
                 else:
-                    # Another relay has taken some of the rows, and the others should not wait for the next poll.
-                    with self._state.changed:
-                        self._state.is_woken = True
-        return sent
+                    was_contended = True
+        return sent, was_contended
 
 
 _started: set[Relay] = set()
