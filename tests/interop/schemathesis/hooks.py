@@ -102,6 +102,9 @@ def before_call(_context, case, _kwargs):
     takes_cursor = case.path.endswith(("/inbox", "/inbox/retained"))
     if takes_cursor and ("after" in query or "from" in query):
         query.setdefault("registration", 1)
+    if case.path == "/v1/users/{user}/objects":
+        # Only the server can make a valid one.
+        query.pop("after", None)
     if case.path == "/v1/delayed" and case.method == "DELETE":
         query.setdefault("all", "clients")
     if case.path in MESSAGE_ROUTES and not any(name in query for name in DESTINATIONS):
@@ -115,7 +118,8 @@ def before_call(_context, case, _kwargs):
     if case.path.endswith(("/jobs", "/job-counts")):
         fix_filter(query, "action" in query)
     case.query = query
-    if case.path.endswith("}/messages"):
+    # The `to` of a hand-over names a user, so its body is no message.
+    if case.path.endswith(("}/messages", "/hand-over")):
         return
     body = case.body if isinstance(case.body, dict) else {}
     keep_first(body, STARTS)

@@ -30,6 +30,7 @@ use crate::v1::reply::Reply;
     ),
     responses(
         (status = 200, description = "A page of objects.", body = SharedObjects),
+        (status = 404, description = "`invalid`: no user can have this name.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn list(
