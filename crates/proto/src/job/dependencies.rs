@@ -36,7 +36,7 @@ impl JobRef {
     /// The result with which a job is acked in order to continue with this one: a space, and then
     /// `{"continued_as":{"queue":QUEUE,"id":ID}}`.
     pub fn to_continuation(&self) -> Bytes {
-        let queue = serde_json::Value::from(self.queue.as_str());
+        let queue = serde_json_wasm::to_string(self.queue.as_str()).expect("a string is valid JSON");
         format!("{CONTINUATION_PREFIX}{{\"queue\":{queue},\"id\":{}}}}}", self.id.0).into()
     }
 
@@ -44,12 +44,13 @@ impl JobRef {
     #[inline]
     pub fn from_continuation(result: &[u8]) -> Option<Self> {
         #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
         struct Pointer {
             queue: String,
             id: u64,
         }
         let pointer = result.strip_prefix(CONTINUATION_PREFIX.as_bytes())?.strip_suffix(b"}")?;
-        let Pointer { queue, id } = serde_json::from_slice(pointer).ok()?;
+        let Pointer { queue, id } = serde_json_wasm::from_slice(pointer).ok()?;
         Some(Self { queue: Name::new(&queue).ok()?, id: crate::Id(id) })
     }
 }
@@ -248,4 +249,31 @@ pub enum BadRelation {
         "belongs to another user; replacing it or adding to it needs `manage` on its queue. To let senders replace the jobs of workers, turn off the queue's `private_jobs`; to keep users apart, turn on its `unique_per_user`"
     )]
     NotOwner,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn continuation_is_read_as_either_client_writes_it() {
+        let job = JobRef { queue: Name::new("a\"\\é𝄞").unwrap(), id: crate::Id(7) };
+        let escaped = br#" {"continued_as":{"queue":"a\"\\\u00e9\ud834\udd1e","id":7}}"#;
+        assert_eq!(JobRef::from_continuation(escaped), Some(job.clone()));
+        assert_eq!(JobRef::from_continuation(&job.to_continuation()), Some(job));
+        for pointer in [
+            "",
+            "7",
+            "{}",
+            r#"{"queue":"a","id":18446744073709551616}"#,
+            r#"{"queue":"\ud834","id":1}"#,
+            &"[".repeat(100_000),
+        ] {
+            for result in
+                [format!("{CONTINUATION_PREFIX}{pointer}}}"), format!("{CONTINUATION_PREFIX}{{\"x\":{pointer}}}}}")]
+            {
+                assert_eq!(JobRef::from_continuation(result.as_bytes()), None);
+            }
+        }
+    }
 }
