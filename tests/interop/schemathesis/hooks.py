@@ -2,6 +2,7 @@
 fields, and keeps them from locking out the administrator who sends them."""
 
 import os
+from urllib.parse import unquote
 
 import schemathesis
 
@@ -78,6 +79,9 @@ def fix_filter(conditions, has_action):
 
 def protect(case):
     """Redirects a change to the administrator, its token or the quotas of its namespace."""
+    # This change is harmless, and schemathesis would take a redirected name for that of the namespace that it has just created.
+    if (case.method, case.path) == ("PATCH", "/v1/namespaces/{namespace}"):
+        return
     parameters = case.path_parameters or {}
     for name, (value, replacement) in PROTECTED.items():
         if case.method != "GET" and str(parameters.get(name)).lower() == value:
@@ -118,8 +122,12 @@ def before_call(_context, case, _kwargs):
     if case.path.endswith(("/jobs", "/job-counts")):
         fix_filter(query, "action" in query)
     case.query = query
-    # The `to` of a hand-over names a user, so its body is no message.
-    if case.path.endswith(("}/messages", "/hand-over")):
+    if case.path.endswith("/hand-over"):
+        # Its `to` names another user, and not the recipient of a message.
+        if case.body["to"] == unquote(str(case.path_parameters["user"])):
+            case.body["to"] = "a" if case.body["to"] != "a" else "b"
+        return
+    if case.path.endswith("}/messages"):
         return
     body = case.body if isinstance(case.body, dict) else {}
     keep_first(body, STARTS)
