@@ -37,7 +37,8 @@ pub enum Need {
     SubscribeWithin(String),
     /// `send` or `consume` on this queue, to follow its jobs.
     Jobs(Name),
-    /// `manage` on this queue, or from feature level 4 on `send`, which covers the caller's own jobs.
+    /// Cancelling jobs of this queue needs the `manage` permission. From feature level 4, `send` is enough for the
+    /// caller's own jobs.
     Cancel(Name),
     /// Any permission on a queue or an exchange.
     Any(Kind, Name),

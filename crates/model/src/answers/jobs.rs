@@ -222,7 +222,8 @@ impl Model {
         next.map(|job| job.to_continuation()).or(node.result.clone())
     }
 
-    /// The [`Self::kept_result`] of the last acked job among a job and its continuations. A barrier is only named.
+    /// The [`Self::kept_result`] of the last acked job among a job and its continuations. A barrier has no result of
+    /// its own, so a reference to the barrier is returned instead.
     fn final_result(&self, node: &Node) -> Option<Bytes> {
         let has_result =
             |it: &&Node| it.ended == Some(JobState::Acked) && it.waiter.iter().all(|it| !it.wait.is_barrier);

@@ -192,7 +192,7 @@ impl Draw<'_> {
         let found = self.model.queue(self.actor.namespace, &queue).map(|of| self.model.search(of, &filter, u64::MAX));
         let mut jobs = dice.some(|| dice.choose(found.iter().flatten()).map_or_else(|| self.job().1, |it| it.info.id));
         jobs.extend(dice.rarely(|| self.any_job().id));
-        // A redriven job meets another of its key only if such jobs are preferred.
+        // Prefer dead letters with a unique key. Otherwise a redriven job would rarely have to wait for its key.
         jobs.extend(self.related(|node| node.is_dead_letter && node.exclusion.is_some()).map(|job| job.id));
         let states = dice.rarely(|| dice.some(|| dice.pick(action.states()))).unwrap_or_default();
         JobChange { queue, action, jobs, states, as_of: self.as_of() }

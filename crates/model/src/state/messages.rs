@@ -303,9 +303,11 @@ pub struct Delayed {
     pub owner: Option<Owner>,
     /// When it was due, if it is suspended. `due` is then never reached.
     pub was_due: Option<Deadline>,
-    /// Whether it is a job that waits for others or for its turn. `due` is then its timeout, or the end of its TTL.
+    /// Whether the message is a job that waits for its dependencies or its unique key. `due` is then its timeout, or
+    /// the end of its TTL.
     pub is_waiting: bool,
-    /// Set if it is a redriven job, to its failed attempts. They are shown again once it has entered its queue.
+    /// The failed attempts of a job that was redriven from a dead-letter queue, or `None` for any other message. They
+    /// are shown again once the job is back in its queue.
     pub redriven: Option<Vec<Attempt>>,
 }
 

@@ -54,15 +54,16 @@ pub struct Node {
     pub exclusion: Option<Exclusion>,
     /// Whether it is debounced, and its sender could consume its queue.
     pub is_from_worker: bool,
-    /// Whether it is debounced, and was sent to continue a job that has a node. It is not replaced, because that job's ack will name it.
+    /// Whether this debounced job was sent as the continuation of a job that has dependencies, dependents or a unique
+    /// key. A later call must not replace it, because the other job's ack will refer to it by id.
     pub is_awaited: bool,
     /// Its place in the line of its key, and the job that may enter its queue once it is the first: itself, or its redriven continuation.
     pub in_line: Option<(u64, JobKey)>,
-    /// The job that its ack has named.
+    /// The job that this job's ack has named as its continuation.
     pub continuation: Option<Continuation>,
-    /// A job whose continuation it is.
+    /// A job that has named this job as its continuation.
     pub continues: Option<JobKey>,
-    /// The sender of the job that it helps to continue.
+    /// If this job is part of a flow that a task has returned, the user who sent that task's job.
     pub requester: Option<Owner>,
     /// Its dependencies, until nobody can read them.
     pub waiter: Option<Waiter>,
@@ -215,7 +216,8 @@ impl Model {
         Some(false)
     }
 
-    /// Whether `user` has sent a job, or the job that it helps to continue.
+    /// Whether `user` owns `job`: the user has sent it, or has sent the job whose task returned the flow that `job` is
+    /// part of.
     pub fn is_own_job(&self, user: &Owner, job: JobKey, sender: Option<&Owner>) -> bool {
         sender == Some(user) || self.nodes.get(&job).is_some_and(|node| node.requester.as_ref() == Some(user))
     }

@@ -29,7 +29,8 @@ pub struct JobRef {
     pub id: MessageId,
 }
 
-/// No other result that the task clients encode starts with a space.
+/// Marks a job's result as a reference to its continuation. The task clients never encode a return value with a leading
+/// space, so a task cannot produce this prefix by accident.
 const CONTINUATION_PREFIX: &str = " {\"continued_as\":";
 
 impl JobRef {

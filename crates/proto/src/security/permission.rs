@@ -592,7 +592,8 @@ pub enum Need<'a> {
     SubscribeWithin(&'a str),
     /// `send` or `consume` on a queue.
     Jobs(&'a str),
-    /// `manage` on a queue, or from feature level 4 on `send`. The state machine lets a sender cancel only its own jobs.
+    /// Cancelling jobs of a queue needs the `manage` permission. From feature level 4, `send` is enough, and the state
+    /// machine then checks that the jobs are the caller's own.
     Cancel(&'a str),
     /// Any permission on a queue or an exchange. A denial names `monitor`.
     Any(Kind, &'a str),

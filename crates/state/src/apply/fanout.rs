@@ -230,7 +230,7 @@ pub(super) fn store(
     })
 }
 
-/// Stores a job that waits for others or for its turn, for the queue at `key`.
+/// Stores a job for the queue at `key` that must first wait for its dependencies or its unique key.
 pub(super) fn store_waiting(
     logs: &mut Logs<'_>,
     send: &Outgoing<'_>,

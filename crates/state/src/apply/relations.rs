@@ -52,7 +52,7 @@ pub(super) fn send_job(
     keys.iter().chain(&dependent).try_for_each(|other| logs.restart_timeouts(*other))?;
     // The rows come first, because making room for the job can drop one of its dependencies.
     let job = [logs.catalog.destinations.get(key).log_id().0, send.context.id.0];
-    // A job with a delivery instant keeps that, and the TTL that starts then.
+    // The delay and the TTL of a waiting job start when its wait ends, unless it has an absolute `deliver_at`.
     let starts_later = logs.catalog.rules().follows_continuations() && send.options.deliver_at.is_none();
     let SendOptions { delay_ms, ttl_ms, .. } = send.options;
     let later = if starts_later && target.wait.is_some() { (delay_ms, ttl_ms) } else { (0, 0) };
@@ -89,7 +89,8 @@ fn new_node(logs: &Logs<'_>, send: &Outgoing<'_>, dependent: Option<JobKey>) -> 
     let continued = headers::continued_job(send.contents).filter(|_| logs.catalog.rules().reads_control_headers());
     let requester = match (continued, dependent) {
         (None, _) => None,
-        // This saves the members of a large group the search for the continued job.
+        // Copy the requester from the waiting job, so that the members of a large group need not each look up the
+        // continued job.
         (Some(_), Some(dependent)) => logs.index.jobs.node(dependent)?.requester,
         (Some(continued), None) => requester_of(logs, send, &continued)?,
     };
@@ -328,7 +329,7 @@ fn remove_replaced(logs: &mut Logs<'_>, key: u32, id: Id, by: Id, emit: EffectSi
     logs.record_replacement(key, by)
 }
 
-/// Where the job is that holds a unique key.
+/// The location of the job that holds a unique key.
 enum Holder {
     Scheduled(Located),
     Queued(Located),
@@ -338,7 +339,8 @@ enum Holder {
     Continued,
 }
 
-/// Where the last job of a key is, if it holds that. One that is about to be removed does not, or a merged send would be lost.
+/// Returns where the newest job of a unique key is, if it still holds the key. A job that is about to be removed does
+/// not hold it, because a send that is merged into that job would be lost.
 fn key_holder(logs: &Logs<'_>, key: u32, last: UniqueJob, mode: UniqueMode) -> io::Result<Option<Holder>> {
     let queue = logs.catalog.destinations.get(key);
     let job = [queue.log_id().0, last.id.0];
@@ -374,7 +376,7 @@ fn is_next_run(logs: &mut Logs<'_>, send: &Outgoing<'_>, holder: JobKey, place: 
     }
     let (waits, rows) = logs.index.jobs.waits_for(holder, parent, CYCLE_SEARCH_MAX)?;
     logs.work.sending += rows * WorkBudget::ROW;
-    // In doubt, one run too many is better than none.
+    // If the search reached its limit, do not merge: an extra run is safer than a lost one.
     Ok(waits.unwrap_or(true))
 }
 

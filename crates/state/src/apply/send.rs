@@ -104,7 +104,7 @@ impl<'a> Messages<'a> {
         })
     }
 
-    /// The digest of the only message, if it had this content.
+    /// Computes the digest that this single message would have with `content` in place of its own.
     fn digest_with(self, content: &[u8]) -> u64 {
         let sizes = &[content.len() as u32];
         Messages { sizes, contents: content, ..self }.digests().fold(0, combine_digests)

@@ -143,7 +143,9 @@ impl Rules {
         !self.is_before_0_4
     }
 
-    /// 0.3 checks a unique key only at a send, leaves a job unchanged by a merge, and needs `manage` to replace a worker's job.
+    /// Whether unique keys are enforced through retries, redrives and continuations. Release 0.3 checks a key only when
+    /// a job is sent. It also does not raise the priority of a job when a duplicate is merged into it, and requires the
+    /// `manage` permission to replace a debounced job that a worker has sent.
     pub fn holds_unique_keys(self) -> bool {
         !self.is_before_0_4
     }
@@ -153,7 +155,8 @@ impl Rules {
         !self.is_before_0_4
     }
 
-    /// 0.3 cancels any job, because its servers let only those through who may manage the queue.
+    /// Release 0.3 does not check who owns a job that is cancelled, because its servers accept a cancel only from a
+    /// user with `manage`.
     pub fn checks_job_owners(self) -> bool {
         !self.is_before_0_4
     }

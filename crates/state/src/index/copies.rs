@@ -70,7 +70,7 @@ impl Index {
         Ok(())
     }
 
-    /// Whether a job is scheduled, and waits for others or for its turn.
+    /// Whether a job is kept out of its queue because it waits for its dependencies or its unique key.
     pub(crate) fn is_waiting(&self, job: [u64; 2]) -> io::Result<bool> {
         let Some(due) = self.due.get(job)? else { return Ok(false) };
         Ok(matches!(self.timers.get(delay_key(job, *due))?.as_deref(), Some(Timer::Delay(it)) if it.is_waiting))

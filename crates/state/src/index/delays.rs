@@ -20,7 +20,7 @@ pub(crate) struct Delayed {
     pub to: DelayedTo,
     pub span: Span,
     pub labels: Labels,
-    /// Set if an inbox's consumer has nacked the message, or if it is a redriven job.
+    /// The message's delivery history. Set if a consumer has nacked it, or if it was redriven from a dead-letter queue.
     pub history: Option<Box<History>>,
     /// The account of its sender. `None` for a message with a history, which has already arrived once.
     pub owner: Option<Principal>,
@@ -33,10 +33,11 @@ pub(crate) struct Delayed {
     /// The namespace under which its timer is listed too.
     #[serde(default, with = "v0_3")]
     pub listed_in: Option<NamespaceId>,
-    /// Whether it is a job that waits for others, or for its turn. Its timer is then the timeout for those that it expects.
+    /// Whether the message is a job that waits for its dependencies or its unique key. Its timer is then the timeout
+    /// for dependencies that have not been sent yet.
     #[serde(default, with = "v0_3")]
     pub is_waiting: bool,
-    /// Set if it is a redriven job, to its failed attempts.
+    /// The failed attempts of a job that was redriven from a dead-letter queue, or `None` for any other message.
     #[serde(default, with = "v0_4")]
     pub redriven: Option<Vec<Attempt>>,
 }

@@ -33,22 +33,25 @@ pub(crate) struct Node {
     /// Set if it must not overlap with the other jobs of its key.
     #[serde(default, with = "v0_4")]
     pub exclusion: Option<Exclusion>,
-    /// Whether it is debounced, and its sender may consume its queue. A worker enqueues for the application, and not for itself.
+    /// Whether this is a debounced job whose sender may consume the queue. A worker enqueues on behalf of the
+    /// application, so other senders may replace such a job unless the queue has `private_jobs`.
     #[serde(default, with = "v0_4")]
     pub is_from_worker: bool,
-    /// Whether it is debounced, and was sent to continue a job that has a node. It is not replaced, because that job's ack will name it.
+    /// Whether this debounced job was sent as the continuation of a job that has dependencies, dependents or a unique
+    /// key. A later call must not replace it, because the other job's ack will refer to it by id.
     #[serde(default, with = "v0_4")]
     pub is_awaited: bool,
     /// The number in the row key of its [`InLine`], while it has one.
     #[serde(default, with = "v0_4")]
     pub position: Option<u64>,
-    /// The job that its ack has named.
+    /// The job that this job's ack has named as its continuation.
     #[serde(default, with = "v0_4")]
     pub continuation: Option<Continuation>,
-    /// A job whose [`Continuation`] it is.
+    /// A job that has named this job as its [`Continuation`].
     #[serde(default, with = "v0_4")]
     pub continues: Option<JobKey>,
-    /// The sender of the job that it helps to continue, who may read and cancel it too.
+    /// If this job is part of a flow that a task has returned, the user who sent that task's job. That user may read
+    /// and cancel this job too.
     #[serde(default, with = "v0_4")]
     pub requester: Option<Principal>,
 }
@@ -60,7 +63,8 @@ pub(crate) enum Exclusion {
     Debounced,
 }
 
-/// The job with which an acked one has continued, and what was last passed on from it. The acked job is one of its [`Dependent`]s.
+/// The continuation of an acked job, with a copy of its last known state. The acked job is stored as a [`Dependent`] of
+/// the continuation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Continuation {
     pub job: JobKey,
@@ -140,18 +144,19 @@ impl Node {
         }
     }
 
-    /// Whether it has ended, and so has its continuation. A dead letter has.
+    /// Whether this job and its continuation have both ended. Being dead-lettered counts as an end.
     pub fn is_over(&self) -> bool {
         self.ended.is_some() && self.continuation.is_none_or(|it| it.is_over)
     }
 
-    /// Whether it keeps the other jobs of its key waiting. A debounced job does not wait for an operator to retry a part of its flow.
+    /// Whether this job blocks the later jobs of its unique key. A debounced job stops blocking them once a job of its
+    /// continuation is dead-lettered.
     pub fn is_active(&self) -> bool {
         let is_held_up = self.ended.is_some() && self.verdict() != Verdict::Pending;
         !(self.is_over() || is_held_up && self.exclusion == Some(Exclusion::Debounced))
     }
 
-    /// Whether `user` has sent it, or the job that it helps to continue.
+    /// Whether `user` owns this job: the user is its sender or its [`requester`](Self::requester).
     pub fn belongs_to(&self, user: Principal) -> bool {
         self.sender == Some(user) || self.requester == Some(user)
     }
@@ -197,7 +202,8 @@ pub(crate) struct UniqueJob {
     pub since: Time,
 }
 
-/// A job in the line of its unique key. Its row key is that of the [`UniqueJob`] and a number that counts such rows in the queue.
+/// An entry in the FIFO wait list (the line) of a unique key. Its row key is that of the [`UniqueJob`], followed by a
+/// sequence number of the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct InLine {
     pub id: MessageId,

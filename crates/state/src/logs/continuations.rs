@@ -33,7 +33,8 @@ impl Logs<'_> {
         self.budget.spend(Task::LinkContinuations, LINK_ROWS);
         let Some((next_node, result)) = self.dependency_node(next_key, next.id)? else { return Ok(()) };
         let own = self.index.jobs.nodes.get(job)?.map(|node| node.into_owned());
-        // A debounced job with a dependent is never replaced, so it gets none that nothing needs.
+        // A link would keep a debounced continuation from being replaced, so skip it if nothing waits for the acked
+        // job.
         let is_needless = own.is_none() && next_node.exclusion == Some(Exclusion::Debounced);
         if is_needless
             || own.as_ref().is_some_and(|node| node.ended.is_some())
@@ -59,7 +60,8 @@ impl Logs<'_> {
         self.hand_keys_over(job, continuation)
     }
 
-    /// Frees the key of each job that now waits, through `job`, for a later one of that key. Otherwise neither would ever end.
+    /// Prevents a deadlock after `job` was linked to `continuation`. A job that holds a unique key may now wait for a
+    /// later job with the same key, which in turn waits for that key. The earlier job then releases the key.
     fn hand_keys_over(&mut self, job: JobKey, continuation: JobKey) -> io::Result<()> {
         if let Some(first) = self.first_in_line_of(continuation)?.filter(|first| *first != continuation)
             && self.is_known_to_wait(first, job, CYCLE_SEARCH_MAX)?

@@ -1,8 +1,10 @@
 //! Keeps the jobs of one unique key from overlapping.
 //!
-//! The jobs with an [`Exclusion`] form a **line** for each key, in the order in which they were sent or redriven. Only the first may
-//! enter its queue. The others stay in the schedule, like jobs that wait for dependencies. So they hold no ordering key and no slot of a
-//! group, which the first or its continuation might need.
+//! `until_ended` and debounced jobs (see [`Exclusion`]) that share a unique key must run one at a time. Each key
+//! therefore has a FIFO wait list, called its **line**, in the order in which the jobs were sent or redriven. Only the
+//! job at the head may enter the queue and be leased. The others are stored like delayed messages until it has ended.
+//! While they wait, they hold neither an ordering key nor a concurrency slot of a group, because the head or its
+//! continuation might need those.
 
 use std::io;
 
@@ -17,12 +19,12 @@ use crate::index::log::{Located, LogId};
 use crate::index::relations::{Exclusion, InLine, JobKey, Node, UniqueJob, Verdict};
 use crate::index::timers::{Timer, TimerKey};
 
-/// What a job does that is about to enter its queue.
+/// Whether a due or redriven job may enter its queue, given the other jobs of its unique key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Entry {
     Enters,
     AwaitsTurn,
-    /// It is debounced, and must not run after the newer job that its key has had.
+    /// The job is debounced and must not run, because a newer job with its key was sent.
     IsSuperseded,
 }
 
@@ -54,7 +56,7 @@ impl Logs<'_> {
         Ok(Some(*last))
     }
 
-    /// The last job of the key in whose line `job` is the first, unless that is `job` itself.
+    /// If `job` is at the head of its key's wait list, returns the newest job of that key, unless that is `job` itself.
     pub(super) fn last_behind(&self, job @ [log, _]: JobKey) -> io::Result<Option<JobKey>> {
         let Some(unique) = self.index.jobs.node(job)?.unique else { return Ok(None) };
         let last = self.index.jobs.unique.get(chain_key(LogId(log), unique))?.map(|last| [log, last.id.0]);
@@ -75,7 +77,8 @@ impl Logs<'_> {
         let row @ [_, high, low] = chain_key(LogId(log), unique);
         match self.index.jobs.unique.get(row)?.map(|last| [log, last.id.0]) {
             None => self.index.jobs.unique.insert(row, UniqueJob { id: Id(id), since: self.catalog.time }),
-            // A job from an earlier release, or one that is unique until it starts, is in no line by itself.
+            // A job from release 0.3 or with `until_started` is not in the wait list yet. Add it first, so that it runs
+            // first.
             Some(last) if last != job && self.first_in_line(log, unique)?.is_none() && self.is_live(last)? => {
                 self.join_line(last, last)?;
             }
@@ -114,7 +117,8 @@ impl Logs<'_> {
         self.first_in_line(log, unique)?.map_or(Ok(()), |first| self.end_wait_for_turn(first.admits))
     }
 
-    /// A job that was cancelled with its account is left where the sweep will find it.
+    /// Makes a waiting job due. A job whose sender was deleted is left unchanged, because the sweep of delayed messages
+    /// cancels it.
     fn end_wait_for_turn(&mut self, job: JobKey) -> io::Result<()> {
         if self.catalog.owner_of(LogId(job[0])).is_some()
             && self.scheduled_copy(job)?.is_some_and(|it| it.is_waiting && !self.is_cancelled(&it))
@@ -137,7 +141,7 @@ impl Logs<'_> {
         Ok(if self.join_line(job, job)? { Entry::Enters } else { Entry::AwaitsTurn })
     }
 
-    /// Whether a debounced job has left its line, and is not the last of its key.
+    /// Whether a debounced job is outdated: it has left its key's wait list, and a newer job with that key was sent.
     pub(super) fn is_superseded(&self, job @ [log, id]: JobKey) -> io::Result<bool> {
         let Some(Node { exclusion: Some(Exclusion::Debounced), unique: Some(unique), position: None, .. }) =
             self.index.jobs.nodes.get(job)?.as_deref().cloned()
@@ -147,7 +151,8 @@ impl Logs<'_> {
         Ok(self.index.jobs.unique.get(chain_key(LogId(log), unique))?.is_none_or(|last| last.id.0 != id))
     }
 
-    /// The job in whose line the dead letter `job` waits when it is redriven: that job itself, or else the one that it continues.
+    /// The job whose unique key the dead letter `job` must acquire when it is redriven: `job` itself, or else the job
+    /// that it continues.
     pub(super) fn key_owner(&self, job: JobKey) -> io::Result<Option<JobKey>> {
         let has_key = |node: &Node| node.exclusion.is_some() && node.unique.is_some();
         Ok(match self.index.jobs.nodes.get(job)?.filter(|node| node.ended == Some(JobState::DeadLettered)) {

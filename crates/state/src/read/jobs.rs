@@ -85,7 +85,8 @@ impl Reader<'_> {
             .map(|kept| kept.0.clone()))
     }
 
-    /// The result of the last acked job among `job` and its continuations. That of a barrier is its members, so it is only named.
+    /// Returns the result of the last acked job among `job` and its continuations. A barrier has no result of its own,
+    /// so a reference to the barrier is returned instead.
     fn final_result(&self, mut job: JobKey, mut node: Node) -> io::Result<Option<Bytes>> {
         for _ in 0..CONTINUATIONS_FOLLOWED_MAX {
             let Some(Continuation { job: next, .. }) = node.continuation else { break };

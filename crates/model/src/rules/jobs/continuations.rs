@@ -40,7 +40,8 @@ impl Model {
         Some(())
     }
 
-    /// A job frees its key if it now waits, through `job`, for a later one of that key: for `next`, or for the key's last job.
+    /// Prevents a deadlock after `job` was linked to `next`. A job releases its unique key if it now waits for a later
+    /// job with the same key: for `next`, or for the newest job of that key.
     fn hand_keys_over(&mut self, job: JobKey, next: JobKey) {
         let waits = |model: &Self, waiter, job| model.waits_for(waiter, job, limits::CYCLE_SEARCH_MAX) == Some(true);
         if let Some(first) = self.first_in_line_of(next).filter(|first| *first != next && waits(self, *first, job)) {
@@ -60,7 +61,8 @@ impl Model {
         self.first_in_line(job.0, self.nodes[&job].in_line.and(self.nodes[&job].unique.as_ref())?)
     }
 
-    /// A job has one dependent for each id, so a dead letter counts as the job that it was.
+    /// Dependents are identified by message id alone, so a dead letter counts as the same dependent as the original
+    /// job.
     fn is_dependent(&self, (_, id): JobKey, of: JobKey) -> bool {
         self.dependents(of).iter().any(|it| it.1 == id)
     }

@@ -33,7 +33,7 @@ impl Model {
         let dependent = target.awaited_by.as_ref().map(|job| self.expecting(actor, job, &named)).transpose()?;
         let job = self.job_key(queue, message.id);
         let node = self.node_of(actor, &message, dependent);
-        // A job with a delivery instant keeps that, and the TTL that starts then.
+        // The delay and the TTL of a waiting job start when its wait ends, unless it has an absolute `deliver_at`.
         let starts_later = target.wait.is_some() && options.deliver_at.is_none() && !self.follows_release_0_3();
         let delay_ms = if starts_later { std::mem::take(&mut options.delay_ms) } else { 0 };
         let ttl_ms = if starts_later { std::mem::take(&mut options.ttl_ms) } else { 0 };

@@ -1,4 +1,5 @@
-//! Unique jobs. Those that must not overlap form a **line** for each key, and only the first of a line enters its queue.
+//! Unique jobs. Jobs that share a key and must run one at a time form a FIFO wait list, the key's **line**. Only its
+//! head enters the queue.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -290,7 +291,7 @@ impl Model {
         self.nodes[&job].exclusion.is_some() && self.nodes[&job].unique.is_some()
     }
 
-    /// Whether a debounced job has left its line, and is not the last of its key.
+    /// Whether a debounced job is outdated: it has left its key's wait list, and a newer job with that key was sent.
     pub(in crate::rules) fn is_superseded(&self, job: JobKey) -> bool {
         let Node { exclusion: Some(Exclusion::Debounced), unique: Some(key), in_line: None, .. } = &self.nodes[&job]
         else {
@@ -299,7 +300,8 @@ impl Model {
         self.queue_of(job).and_then(|of| of.queue.unique.get(key)).is_none_or(|(last, _)| *last != job.1)
     }
 
-    /// The job in whose line a dead letter waits when it is redriven: that job itself, or else the one that it continues.
+    /// The job whose unique key the dead letter `job` must acquire when it is redriven: `job` itself, or else the job
+    /// that it continues.
     pub(in crate::rules) fn key_owner(&self, job: JobKey) -> Option<JobKey> {
         let node = self.nodes.get(&job).filter(|node| node.ended == Some(JobState::DeadLettered))?;
         [job].into_iter().chain(node.continues).find(|it| self.has_exclusive_key(*it))

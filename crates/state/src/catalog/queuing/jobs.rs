@@ -147,7 +147,8 @@ impl Catalog {
         Ok(self.destinations.get(key).offset_of(index, id, 0)?.is_some())
     }
 
-    /// The job `id` of `queue`, if it is delayed, or waits for others or for its turn.
+    /// Returns the job `id` if it has not entered `queue` yet, because it is delayed, or waits for its dependencies or
+    /// its unique key.
     pub(crate) fn scheduled_job(
         &self,
         index: &Index,
