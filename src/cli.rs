@@ -13,7 +13,7 @@ use crate::commands::{
     amqp, app, auth, backup, bench, binding, cert, chat, clients, cluster, config, consume, context, cursor, delayed,
     demo, deregister, exchange, export, generate, health, inbox, init, job, login, mqtt, namespace, object_store,
     prepare, quarantine, queue, quota, register, release, replay, request, restore, resume, role, schedule, send,
-    serve, server, status, token, top, topic, usage, user, work,
+    serve, server, status, token, top, topic, usage, user, why, work, worker,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging, output};
@@ -55,7 +55,9 @@ pub enum Command {
     Reply(request::Reply),
     Queue(queue::Queue),
     Work(work::Work),
+    Worker(worker::Worker),
     Job(job::Job),
+    Why(why::Why),
     Export(export::Export),
     Import(export::Import),
     Schedule(schedule::Schedule),
@@ -230,6 +232,8 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Reply(reply) => reply.run(&connection()?).await,
         Command::Queue(queue) => queue.run(&connection()?).await,
         Command::Work(work) => work.run(&connection()?).await,
+        Command::Worker(worker) => worker.run(&connection()?).await,
+        Command::Why(why) => why.run(&connection()?).await,
         Command::Export(export) => export.run(&connection()?).await,
         Command::Import(import) => import.run(&connection()?).await,
         Command::Job(job) => job.run(&connection()?).await,

@@ -38,7 +38,7 @@ Exit codes:
 
 /// The headings of the list of commands, in order, and the commands below each.
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Jobs", &["queue", "send", "work", "job", "schedule", "release", "delayed"]),
+    ("Jobs", &["queue", "send", "work", "job", "why", "schedule", "release", "delayed"]),
     ("Topics and routing", &["publish", "topic", "replay", "cursor", "mqtt", "exchange", "binding", "amqp"]),
     ("Inboxes", &["register", "deregister", "clients", "consume", "peek", "inbox", "request", "reply", "chat"]),
     ("Running servers", &["serve", "cluster", "init", "prepare", "cert", "config", "health", "quarantine"]),
@@ -47,6 +47,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         &[
             "status",
             "top",
+            "worker",
             "server",
             "quota",
             "usage",

@@ -431,106 +431,48 @@ tests:
         exp_samples:
           - { labels: '{job="restante", severity="critical"}', value: 1 }
 
-  - name: RestanteQueueWithoutConsumer fires not if it is polled, paused, busy or for dead letters
+  - name: RestanteWorkProblem fires once for each lasting warning, and not by the state of a server that is cut off
     interval: 1m
     input_series:
       - { series: 'restante_serving{job="restante", instance="a"}', values: 1+0x60 }
-      - { series: 'restante_queue_oldest_age_seconds{job="restante", instance="a", namespace="default", queue="jobs"}', values: 0+60x30 }
-      - { series: 'restante_queue_consumers{job="restante", instance="a", namespace="default", queue="jobs"}', values: 0+0x60 }
-      - { series: 'restante_queue_messages{job="restante", instance="a", namespace="default", queue="jobs", state="ready"}', values: 5+0x60 }
-      - { series: 'restante_queue_oldest_age_seconds{job="restante", instance="a", namespace="default", queue="polled"}', values: 20+0x60 }
-      - { series: 'restante_queue_consumers{job="restante", instance="a", namespace="default", queue="polled"}', values: 0+0x60 }
-      - { series: 'restante_queue_messages{job="restante", instance="a", namespace="default", queue="polled", state="ready"}', values: 5+0x60 }
-      - { series: 'restante_queue_oldest_age_seconds{job="restante", instance="a", namespace="default", queue="paused"}', values: 900+0x60 }
-      - { series: 'restante_queue_consumers{job="restante", instance="a", namespace="default", queue="paused"}', values: 0+0x60 }
-      - { series: 'restante_queue_messages{job="restante", instance="a", namespace="default", queue="paused", state="ready"}', values: 5+0x60 }
-      - { series: 'restante_queue_paused{job="restante", instance="a", namespace="default", queue="paused"}', values: 1+0x60 }
-      - { series: 'restante_queue_oldest_age_seconds{job="restante", instance="a", namespace="default", queue="busy"}', values: 900+0x60 }
-      - { series: 'restante_queue_consumers{job="restante", instance="a", namespace="default", queue="busy"}', values: 2+0x60 }
-      - { series: 'restante_queue_messages{job="restante", instance="a", namespace="default", queue="busy", state="ready"}', values: 5+0x60 }
-      - { series: 'restante_queue_oldest_age_seconds{job="restante", instance="a", namespace="default", queue="jobs.dlq"}', values: 900+0x60 }
-      - { series: 'restante_queue_consumers{job="restante", instance="a", namespace="default", queue="jobs.dlq"}', values: 0+0x60 }
-      - { series: 'restante_queue_messages{job="restante", instance="a", namespace="default", queue="jobs.dlq", state="ready"}', values: 5+0x60 }
-      - { series: 'restante_queue_dead_letter{job="restante", instance="a", namespace="default", queue="jobs.dlq"}', values: 1+0x60 }
+      - { series: 'restante_serving{job="restante", instance="b"}', values: 1+0x60 }
+      - { series: 'restante_serving{job="restante", instance="c"}', values: 0+0x60 }
+      - { series: 'restante_problems{job="restante", instance="a", code="job_stuck", severity="warning", namespace="default", queue="jobs"}', values: 1+0x9 stale }
+      - { series: 'restante_problems{job="restante", instance="b", code="job_stuck", severity="warning", namespace="default", queue="jobs"}', values: 1+0x9 stale }
+      - { series: 'restante_problems{job="restante", instance="a", code="inbox_stalled", severity="warning", namespace="default"}', values: 1+0x9 stale }
+      - { series: 'restante_problems{job="restante", instance="a", code="more_problems", severity="warning"}', values: 1+0x9 stale }
+      - { series: 'restante_problems{job="restante", instance="a", code="no_consumer", severity="warning", namespace="default", queue="brief"}', values: 1 1 1 stale }
+      - { series: 'restante_problems{job="restante", instance="a", code="jobs_suspected", severity="info", namespace="default", queue="jobs"}', values: 1+0x60 }
+      - { series: 'restante_problems{job="restante", instance="a", code="dead_letters", severity="warning", namespace="default", queue="jobs"}', values: 1+0x60 }
+      - { series: 'restante_problems{job="restante", instance="c", code="no_consumer", severity="warning", namespace="default", queue="jobs"}', values: 1+0x60 }
     promql_expr_test:
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteQueueWithoutConsumer", alertstate="firing"})
-        eval_time: 9m
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteWorkProblem", alertstate="firing"})
+        eval_time: 4m
         exp_samples: []
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteQueueWithoutConsumer", alertstate="firing"})
-        eval_time: 12m
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteWorkProblem", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{job="restante", code="job_stuck", namespace="default", queue="jobs", severity="warning"}', value: 1 }
+          - { labels: '{job="restante", code="inbox_stalled", namespace="default", severity="warning"}', value: 1 }
+          - { labels: '{job="restante", code="more_problems", severity="warning"}', value: 1 }
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteWorkProblem", alertstate="firing"})
+        eval_time: 11m
+        exp_samples: []
+
+  - name: RestanteDeadLetters fires until they are redriven or muted
+    interval: 1m
+    input_series:
+      - { series: 'restante_serving{job="restante", instance="a"}', values: 1+0x60 }
+      - { series: 'restante_problems{job="restante", instance="a", code="dead_letters", severity="info", namespace="default", queue="jobs"}', values: 1+0x9 stale }
+      - { series: 'restante_problems{job="restante", instance="a", code="no_consumer", severity="warning", namespace="default", queue="mail"}', values: 1+0x60 }
+    promql_expr_test:
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteDeadLetters", alertstate="firing"})
+        eval_time: 6m
         exp_samples:
           - { labels: '{job="restante", namespace="default", queue="jobs", severity="warning"}', value: 1 }
-
-  - name: RestanteResultsFull fires not for a rate limit
-    interval: 1m
-    input_series:
-      - { series: 'restante_serving{job="restante", instance="a"}', values: 1+0x60 }
-      - { series: 'restante_limited_queues{job="restante", instance="a", limit="results"}', values: 0+0x9 1+0x30 }
-      - { series: 'restante_limited_queues{job="restante", instance="a", limit="rate"}', values: 1+0x60 }
-    promql_expr_test:
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteResultsFull", alertstate="firing"})
-        eval_time: 14m
+      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteDeadLetters", alertstate="firing"})
+        eval_time: 11m
         exp_samples: []
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteResultsFull", alertstate="firing"})
-        eval_time: 16m
-        exp_samples:
-          - { labels: '{job="restante", severity="warning"}', value: 1 }
-
-  - name: RestanteJobsDeclined fires after fifteen minutes
-    interval: 1m
-    input_series:
-      - { series: 'restante_serving{job="restante", instance="a"}', values: 1+0x60 }
-      - { series: 'restante_declined_by_all_messages{job="restante", instance="a"}', values: 0+0x9 1+0x30 }
-    promql_expr_test:
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteJobsDeclined", alertstate="firing"})
-        eval_time: 24m
-        exp_samples: []
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteJobsDeclined", alertstate="firing"})
-        eval_time: 26m
-        exp_samples:
-          - { labels: '{job="restante", severity="warning"}', value: 1 }
-
-  - name: RestanteDeadLetterLimit fires after five minutes
-    interval: 1m
-    input_series:
-      - { series: 'restante_serving{job="restante", instance="a"}', values: 1+0x60 }
-      - { series: 'restante_max_dead_letter_ratio{job="restante", instance="a"}', values: 0+0x9 0.6+0x30 }
-    promql_expr_test:
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteDeadLetterLimit", alertstate="firing"})
-        eval_time: 14m
-        exp_samples: []
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteDeadLetterLimit", alertstate="firing"})
-        eval_time: 16m
-        exp_samples:
-          - { labels: '{job="restante", severity="warning"}', value: 1 }
-
-  - name: RestanteScheduleBlocked fires after five minutes
-    interval: 1m
-    input_series:
-      - { series: 'restante_serving{job="restante", instance="a"}', values: 1+0x60 }
-      - { series: 'restante_blocked_schedules{job="restante", instance="a"}', values: 0+0x9 1+0x30 }
-    promql_expr_test:
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteScheduleBlocked", alertstate="firing"})
-        eval_time: 14m
-        exp_samples: []
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteScheduleBlocked", alertstate="firing"})
-        eval_time: 16m
-        exp_samples:
-          - { labels: '{job="restante", severity="warning"}', value: 1 }
-
-  - name: RestanteScheduleStopped fires after five minutes
-    interval: 1m
-    input_series:
-      - { series: 'restante_serving{job="restante", instance="a"}', values: 1+0x60 }
-      - { series: 'restante_stopped_schedules{job="restante", instance="a"}', values: 0+0x9 1+0x30 }
-    promql_expr_test:
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteScheduleStopped", alertstate="firing"})
-        eval_time: 14m
-        exp_samples: []
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteScheduleStopped", alertstate="firing"})
-        eval_time: 16m
-        exp_samples:
-          - { labels: '{job="restante", severity="warning"}', value: 1 }
 
   - name: RestanteTaskFailing fires for many failures that are a large share
     interval: 1m
@@ -551,77 +493,6 @@ tests:
         eval_time: 18m
         exp_samples:
           - { labels: '{job="restante", namespace="default", queue="jobs", task="broken", severity="warning"}', value: 1 }
-
-  - name: RestanteOldMessages fires not by the state of a server that is cut off
-    interval: 1m
-    input_series:
-      - { series: 'restante_serving{job="restante", instance="a"}', values: 1+0x60 }
-      - { series: 'restante_queue_oldest_age_seconds{job="restante", instance="a", namespace="default", queue="jobs"}', values: 1200+60x30 }
-      - { series: 'restante_queue_consumers{job="restante", instance="a", namespace="default", queue="jobs"}', values: 1+0x60 }
-      - { series: 'restante_queue_messages{job="restante", instance="a", namespace="default", queue="jobs", state="ready"}', values: 5+0x60 }
-      - { series: 'restante_queue_oldest_age_seconds{job="restante", instance="a", namespace="default", queue="fine"}', values: 5+0x60 }
-      - { series: 'restante_queue_consumers{job="restante", instance="a", namespace="default", queue="fine"}', values: 1+0x60 }
-      - { series: 'restante_queue_messages{job="restante", instance="a", namespace="default", queue="fine", state="ready"}', values: 5+0x60 }
-      - { series: 'restante_queue_oldest_age_seconds{job="restante", instance="a", namespace="default", queue="paused"}', values: 9000+0x60 }
-      - { series: 'restante_queue_consumers{job="restante", instance="a", namespace="default", queue="paused"}', values: 1+0x60 }
-      - { series: 'restante_queue_messages{job="restante", instance="a", namespace="default", queue="paused", state="ready"}', values: 5+0x60 }
-      - { series: 'restante_queue_paused{job="restante", instance="a", namespace="default", queue="paused"}', values: 1+0x60 }
-      - { series: 'restante_serving{job="restante", instance="b"}', values: 0+0x60 }
-      - { series: 'restante_queue_oldest_age_seconds{job="restante", instance="b", namespace="default", queue="fine"}', values: 9000+0x60 }
-    promql_expr_test:
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteOldMessages", alertstate="firing"})
-        eval_time: 10m
-        exp_samples: []
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteOldMessages", alertstate="firing"})
-        eval_time: 17m
-        exp_samples:
-          - { labels: '{job="restante", namespace="default", queue="jobs", severity="warning"}', value: 1 }
-
-  - name: RestanteConsumerStuck fires after ten minutes without progress
-    interval: 1m
-    input_series:
-      - { series: 'restante_serving{job="restante", instance="a"}', values: 1+0x60 }
-      - { series: 'restante_queue_stalled_seconds{job="restante", instance="a", namespace="default", queue="jobs"}', values: 0+60x30 }
-      - { series: 'restante_queue_stalled_seconds{job="restante", instance="a", namespace="default", queue="slow"}', values: 120+0x60 }
-    promql_expr_test:
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteConsumerStuck", alertstate="firing"})
-        eval_time: 10m
-        exp_samples: []
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteConsumerStuck", alertstate="firing"})
-        eval_time: 14m
-        exp_samples:
-          - { labels: '{job="restante", namespace="default", queue="jobs", severity="warning"}', value: 1 }
-
-  - name: RestanteInboxConsumerStuck fires on any server
-    interval: 1m
-    input_series:
-      - { series: 'restante_oldest_unacked_age_seconds{job="restante", instance="a"}', values: 0+0x60 }
-      - { series: 'restante_oldest_unacked_age_seconds{job="restante", instance="b"}', values: 0+60x30 }
-    promql_expr_test:
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteInboxConsumerStuck", alertstate="firing"})
-        eval_time: 10m
-        exp_samples: []
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteInboxConsumerStuck", alertstate="firing"})
-        eval_time: 17m
-        exp_samples:
-          - { labels: '{job="restante", severity="warning"}', value: 1 }
-
-  - name: RestanteDeadLetters fires until they are redriven
-    interval: 1m
-    input_series:
-      - { series: 'restante_serving{job="restante", instance="a"}', values: 1+0x60 }
-      - { series: 'restante_queue_messages{job="restante", instance="a", namespace="default", queue="jobs.dlq", state="ready"}', values: 3+0x9 0+0x9 }
-      - { series: 'restante_queue_dead_letter{job="restante", instance="a", namespace="default", queue="jobs.dlq"}', values: 1+0x60 }
-      - { series: 'restante_queue_messages{job="restante", instance="a", namespace="default", queue="jobs", state="ready"}', values: 7+0x60 }
-      - { series: 'restante_queue_dead_letter{job="restante", instance="a", namespace="default", queue="jobs"}', values: 0+0x60 }
-    promql_expr_test:
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteDeadLetters", alertstate="firing"})
-        eval_time: 6m
-        exp_samples:
-          - { labels: '{job="restante", namespace="default", queue="jobs.dlq", severity="warning"}', value: 1 }
-      - expr: count without (alertname, alertstate) (ALERTS{alertname="RestanteDeadLetters", alertstate="firing"})
-        eval_time: 11m
-        exp_samples: []
 
   - name: RestanteMessagesDropped fires not when a restarted server replays the counter
     interval: 1m

@@ -284,132 +284,33 @@ groups:
 
   - name: restante.messages
     rules:
-      # A worker that polls only now and then is not counted in between, so the age must confirm that there is no consumer.
-      - alert: RestanteQueueWithoutConsumer
+      # The servers decide what is a problem, so this agrees with `restante status` and the console. Muted problems have no series.
+      - alert: RestanteWorkProblem
+        expr: |
+          max by (job, code, namespace, queue) (
+            restante_problems{job=~"restante.*", severity!="info", code!="dead_letters"}
+            and on (job, instance) restante_serving{job=~"restante.*"} == 1
+          ) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Work stands still, or is about to
+          description: '{{ $labels.job }} has the problem {{ $labels.code }}{{ with $labels.namespace }} in {{ . }}{{ end }}{{ with $labels.queue }}/{{ . }}{{ end }}. `restante status` says what to do.'
+          runbook_url: docs/how-to/respond-to-alerts.md#restanteworkproblem
+
+      # This problem has a rule of its own, so that it can be routed or disabled separately.
+      - alert: RestanteDeadLetters
         expr: |
           max by (job, namespace, queue) (
-            restante_queue_oldest_age_seconds{job=~"restante.*"}
+            restante_problems{job=~"restante.*", code="dead_letters"}
             and on (job, instance) restante_serving{job=~"restante.*"} == 1
-          ) > 300
-          and max by (job, namespace, queue) (
-            restante_queue_consumers{job=~"restante.*"}
-            and on (job, instance) restante_serving{job=~"restante.*"} == 1
-          ) == 0
-          and on (job, namespace, queue) restante_queue_messages{job=~"restante.*", state="ready"} > 0
-          unless on (job, namespace, queue) restante_queue_dead_letter{job=~"restante.*"} == 1
-          unless on (job, namespace, queue) restante_queue_paused{job=~"restante.*"} == 1
+          ) == 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: A queue has messages and no consumer
-          description: No consumer reads {{ $labels.namespace }}/{{ $labels.queue }}. Its oldest message has waited {{ $value | humanizeDuration }}.
-          runbook_url: docs/how-to/respond-to-alerts.md#restantequeuewithoutconsumer
-
-      - alert: RestanteOldMessages
-        expr: |
-          max by (job, namespace, queue) (
-            restante_queue_oldest_age_seconds{job=~"restante.*"}
-            and on (job, instance) restante_serving{job=~"restante.*"} == 1
-          ) > 1800
-          and max by (job, namespace, queue) (
-            restante_queue_consumers{job=~"restante.*"}
-            and on (job, instance) restante_serving{job=~"restante.*"} == 1
-          ) > 0
-          unless on (job, namespace, queue) restante_queue_dead_letter{job=~"restante.*"} == 1
-          unless on (job, namespace, queue) restante_queue_paused{job=~"restante.*"} == 1
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: A queue has an old message
-          description: The oldest message in {{ $labels.namespace }}/{{ $labels.queue }} has waited {{ $value | humanizeDuration }}.
-          runbook_url: docs/how-to/respond-to-alerts.md#restanteoldmessages
-
-      - alert: RestanteConsumerStuck
-        expr: |
-          max by (job, namespace, queue) (
-            restante_queue_stalled_seconds{job=~"restante.*"}
-            and on (job, instance) restante_serving{job=~"restante.*"} == 1
-          ) > 600
-        for: 2m
-        labels: { severity: warning }
-        annotations:
-          summary: A queue's consumer is stuck
-          description: A consumer of {{ $labels.namespace }}/{{ $labels.queue }} holds messages and has finished none for {{ $value | humanizeDuration }}.
-          runbook_url: docs/how-to/respond-to-alerts.md#restanteconsumerstuck
-
-      - alert: RestanteInboxConsumerStuck
-        expr: max by (job) (restante_oldest_unacked_age_seconds{job=~"restante.*"}) > 600
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: An inbox's consumer is stuck
-          description: A connected client of {{ $labels.job }} has a message that has waited {{ $value | humanizeDuration }} for its ack.
-          runbook_url: docs/how-to/respond-to-alerts.md#restanteinboxconsumerstuck
-
-      - alert: RestanteResultsFull
-        expr: |
-          max by (job) (
-            restante_limited_queues{job=~"restante.*", limit="results"}
-            and on (job, instance) restante_serving{job=~"restante.*"} == 1
-          ) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: A queue is stopped by its results
-          description: '{{ $value }} queues of {{ $labels.job }} lease nothing, because their results have reached their limit.'
-          runbook_url: docs/how-to/respond-to-alerts.md#restanteresultsfull
-
-      - alert: RestanteJobsDeclined
-        expr: |
-          max by (job) (
-            restante_declined_by_all_messages{job=~"restante.*"}
-            and on (job, instance) restante_serving{job=~"restante.*"} == 1
-          ) > 0
-        for: 15m
-        labels: { severity: warning }
-        annotations:
-          summary: No worker can run some jobs
-          description: '{{ $value }} jobs of {{ $labels.job }} have a task or arguments that no connected worker knows.'
-          runbook_url: docs/how-to/respond-to-alerts.md#restantejobsdeclined
-
-      - alert: RestanteDeadLetterLimit
-        expr: |
-          max by (job) (
-            restante_max_dead_letter_ratio{job=~"restante.*"}
-            and on (job, instance) restante_serving{job=~"restante.*"} == 1
-          ) >= 0.5
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: Dead letters are nearing their limit
-          description: 'The dead letters of a queue of {{ $labels.job }} take {{ $value | humanizePercentage }} of their limit.'
-          runbook_url: docs/how-to/respond-to-alerts.md#restantedeadletterlimit
-
-      - alert: RestanteScheduleBlocked
-        expr: |
-          max by (job) (
-            restante_blocked_schedules{job=~"restante.*"}
-            and on (job, instance) restante_serving{job=~"restante.*"} == 1
-          ) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: A schedule cannot send
-          description: '{{ $value }} schedules of {{ $labels.job }} cannot send the occurrence that is due.'
-          runbook_url: docs/how-to/respond-to-alerts.md#restantescheduleblocked
-
-      - alert: RestanteScheduleStopped
-        expr: |
-          max by (job) (
-            restante_stopped_schedules{job=~"restante.*"}
-            and on (job, instance) restante_serving{job=~"restante.*"} == 1
-          ) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: A schedule has stopped sending
-          description: '{{ $value }} schedules of {{ $labels.job }} keep skipping their occurrences, or are overdue.'
-          runbook_url: docs/how-to/respond-to-alerts.md#restanteschedulestopped
+          summary: Messages have been dead-lettered
+          description: '{{ $labels.namespace }}/{{ $labels.queue }} has dead letters that nothing consumes.'
+          runbook_url: docs/how-to/respond-to-alerts.md#restantedeadletters
 
       # Not increase(): a restarted server replays this counter from a checkpoint, which would look like a reset.
       - alert: RestanteTaskFailing
@@ -429,20 +330,6 @@ groups:
           summary: More than a quarter of a task's attempts fail
           description: '{{ $labels.task }} in {{ $labels.namespace }}/{{ $labels.queue }} has failed {{ $value | humanize }} times in 10 minutes.'
           runbook_url: docs/how-to/respond-to-alerts.md#restantetaskfailing
-
-      - alert: RestanteDeadLetters
-        expr: |
-          max by (job, namespace, queue) (
-            restante_queue_messages{job=~"restante.*", state="ready"}
-            and on (job, instance) restante_serving{job=~"restante.*"} == 1
-          ) > 0
-          and on (job, namespace, queue) restante_queue_dead_letter{job=~"restante.*"} == 1
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: Messages have been dead-lettered
-          description: '{{ $labels.namespace }}/{{ $labels.queue }} holds {{ $value | humanize }} messages that could not be processed.'
-          runbook_url: docs/how-to/respond-to-alerts.md#restantedeadletters
 
       # Not increase(): a restarted server replays this counter from a checkpoint, which would look like a reset.
       - alert: RestanteMessagesDropped

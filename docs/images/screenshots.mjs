@@ -67,7 +67,7 @@ async function capture(file, text) {
 await page.goto(RESTANTE_URL);
 await page.getByText("5 min", { exact: true }).click();
 await capture("console.png", "thumbnails");
-await page.getByRole("link", { name: "Show failures" }).click();
+await page.getByRole("link", { name: "Show failures" }).first().click();
 await capture("console-jobs.png", "SMTPServerDisconnected");
 await browser.close();
 isRunning = false;

@@ -26,6 +26,8 @@ pub enum Guarantee {
     OnTime,
     /// P10: nothing is delivered, shown or changed without a permission, and namespaces are isolated.
     Authorized,
+    /// P11: every waiting message has its true reason, and every message that ends without an ack is counted by its reason.
+    Explained,
 }
 
 /// A violated guarantee.

@@ -21,7 +21,7 @@ use crate::common::{stats, values};
 /// Manage the named cursors of retained topics.
 ///
 /// A cursor stores a reader's progress in the cluster. `restante topic read --cursor` creates and advances one. Its lag
-/// is the number of retained messages that it has not passed. A cursor does not hold back retention: if messages are
+/// is the number of stored messages that it has not passed. A cursor does not hold back retention: if messages are
 /// removed before it reaches them, it reports how many it missed.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\

@@ -98,8 +98,8 @@ impl Command {
                 let Some(to) = destination.address() else { unreachable!("clap requires a destination") };
                 if *all {
                     let cannot = format!("cannot cancel messages for {to}");
-                    let loss = async { count(client, &to).await.map(Loss::exactly).context(&cannot) };
-                    confirm.dropping(format!("cancelling all delayed messages for {to}"), loss).await?;
+                    let effect = async { cancel_effect(client, &to).await.context(&cannot) };
+                    confirm.ask(format!("cancelling all delayed messages for {to}"), effect).await?;
                 }
                 let cancelled = client.cancel_scheduled(to.clone(), id.map(Id)).await.map_err(|error| match error {
                     Error::Rejected(ErrorCode::NoSuchMessage) => Failure::from(error)
@@ -113,7 +113,16 @@ impl Command {
     }
 }
 
-/// The number of delayed messages for `to`.
+/// What cancelling all delayed messages for `to` ends, if anything. The text follows "would".
+async fn cancel_effect(client: &Client, to: &Address) -> Result<Option<String>, Error> {
+    let all = count(client, to).await?;
+    let waiting = if let Address::Queue(name) = to { client.queue(name).info().await?.waiting } else { 0 };
+    let others =
+        if waiting > 0 { format!(", including {}", output::counted(waiting, "waiting job")) } else { String::new() };
+    Ok((all > 0).then(|| format!("drop {}{others}", Loss::exactly(all))))
+}
+
+/// The number of delayed messages for `to`. For a queue, it includes the jobs that wait for others.
 pub async fn count(client: &Client, to: &Address) -> Result<u64, Error> {
     match to {
         Address::Inbox(name) => Ok(client.inbox_info(name).await?.stats.delayed),

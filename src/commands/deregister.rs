@@ -42,7 +42,9 @@ impl Deregister {
                 let (_, retained) = client.inbox_settings(name).await.context(&cannot)?;
                 Ok(Loss::exactly(stats.held() + stats.delayed + retained))
             };
-            self.confirm.dropping(format!("deregistering {name}"), loss).await?;
+            let others =
+                async { vec![(client.subscriptions(name).await.map_or(0, |all| all.len() as u64), "subscription")] };
+            self.confirm.dropping_with(format!("deregistering {name}"), loss, others).await?;
             client.deregister(name).await.context(&cannot)
         };
         connection.with_client(deregister).await?;

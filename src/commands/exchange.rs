@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::commands::binding;
 use crate::commands::job::{RelationArgs, WaitArgs};
-use crate::commands::send::{MessageArgs, Sender};
+use crate::commands::send::{MessageArgs, Sender, optional_in_dry_run};
 use crate::common::confirm::Confirm;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
@@ -25,6 +25,7 @@ use crate::common::{stats, values};
 Examples:
   restante exchange declare orders --type topic
   restante exchange publish orders --routing-key eu.paid 'order 1234'
+  restante exchange publish orders --routing-key eu.paid --dry-run
   restante exchange show orders")]
 pub struct Exchange {
     #[command(subcommand)]
@@ -71,6 +72,7 @@ enum Command {
         confirm: Confirm,
     },
     /// Publish a message, and print how many queues it has reached. It cannot be delayed, or have a delivery receipt
+    #[command(mut_arg("text", optional_in_dry_run))]
     Publish {
         /// Exchange name
         exchange: Name,
@@ -80,6 +82,9 @@ enum Command {
         /// Fail if the message matches no queue
         #[arg(long)]
         mandatory: bool,
+        /// Publish nothing, but show where the message would go, and why not elsewhere
+        #[arg(long, conflicts_with = "lines")]
+        dry_run: bool,
         #[command(flatten)]
         message: Box<MessageArgs>,
     },
@@ -99,12 +104,16 @@ fn kind(text: &str) -> Result<ExchangeKind, &'static str> {
 
 impl Exchange {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
-        let Command::Publish { exchange, routing_key, mandatory, message } = &self.command else {
+        let Command::Publish { exchange, routing_key, mandatory, dry_run, message } = &self.command else {
             return connection.with_client(async |client| self.command.execute(client).await).await;
         };
         let args = message.clone().routed(exchange, routing_key);
         let to = Recipients::Exchange(exchange.to_string());
         let sender = Sender { args: &args, to, mandatory: *mandatory, wait: WaitArgs::default() };
+        if *dry_run {
+            let ask = async |client: &Client, message| client.routing().dry_run(exchange, routing_key, message).await;
+            return sender.dry_run(connection, ask).await;
+        }
         sender.run(connection, &RelationArgs::default()).await
     }
 }

@@ -1,4 +1,4 @@
-//! `restante mqtt`: lists and deletes MQTT sessions and retained messages, and imports Mosquitto's users.
+//! `restante mqtt`: lists and deletes MQTT sessions and MQTT retained messages, and imports Mosquitto's users.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ enum Command {
         #[command(flatten)]
         confirm: Confirm,
     },
-    /// Browse and delete retained messages
+    /// Browse and delete MQTT retained messages, which are the last values of topics. For a retained topic, see `restante topic`
     #[command(subcommand)]
     Retained(Retained),
     /// Create users and roles from the password and ACL files of Mosquitto 2.0 or 2.1
@@ -77,7 +77,7 @@ enum Retained {
         #[command(flatten)]
         output: Output,
     },
-    /// Show the retained message of a topic
+    /// Show the MQTT retained message of a topic
     Get {
         /// The topic
         #[arg(value_parser = topic)]
@@ -85,7 +85,7 @@ enum Retained {
         #[command(flatten)]
         output: Output,
     },
-    /// Delete retained messages. Subscribers are not told; to tell them, publish an empty retained message instead
+    /// Delete MQTT retained messages. Subscribers are not told; to tell them, publish an empty retained message instead
     Delete {
         /// A topic, or a branch such as 'home/#', which does not include the topic home itself
         #[arg(value_parser = topic_or_branch)]

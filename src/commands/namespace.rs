@@ -141,8 +141,8 @@ impl Namespace {
         };
         let namespace = access.namespace(name).await.context(cannot("read", name))?;
         let crossing = if namespace.crosses_topics { "meets the topics" } else { "is apart from the topics" };
-        let lines: Vec<_> =
-            LABELS.into_iter().zip(cells(&namespace)).chain([("amq.topic", crossing.to_owned())]).collect();
+        let routing = [("amq.topic", crossing.to_owned()), ("unroutable", grouped(namespace.unroutable))];
+        let lines: Vec<_> = LABELS.into_iter().zip(cells(&namespace)).chain(routing).collect();
         output.print(&namespace, |_| stats::describe(&format!("{title} {name}"), &lines))
     }
 }

@@ -11,7 +11,7 @@ use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::output::Output;
 use crate::common::table::{Align, render};
 
-/// List the releases of applications, and roll their declarations back.
+/// List application releases, and roll their declarations back.
 ///
 /// Task workers declare queue settings and schedules for their release, and an older release does not undo those of a newer
 /// one. It takes effect again when it has run for 2 minutes without a newer one, or when it is activated.
@@ -27,7 +27,7 @@ pub struct Release {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List releases, oldest first
+    /// List application releases, oldest first
     List {
         #[command(flatten)]
         output: Output,

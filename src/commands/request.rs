@@ -208,7 +208,7 @@ impl Reply {
     async fn answer(&self, request: &Delivery) -> Result<Option<Vec<u8>>, Failure> {
         let Some(path) = &self.exec else { return Ok(Some(self.text.clone().unwrap_or_default().into_bytes())) };
         let program = Program { path: path.into(), ..Program::default() };
-        let input = Input { message: request, queue: None, dependencies: None, stdout: Stdout::Payload };
+        let input = Input { message: request, queue: None, dependencies: None, stdout: Stdout::Payload, pid: None };
         let (nacked, what) = match program.run(input, std::future::pending::<()>()).await? {
             Exited::Succeeded(stdout) => return Ok(Some(stdout)),
             Exited::Failed(error) | Exited::Declined(error) => (request.retry(&error), error),

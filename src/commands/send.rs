@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{ArgGroup, Args};
 use restante_broker::{Placement, Sent};
+use restante_client::routing::dry_run::DryRun;
 use restante_client::{
     Client, DeliveryOutcome, Error, Message, Producer, PublishAck, PublishAckFuture, Recipients, SendError, TrackedSend,
 };
@@ -18,6 +19,7 @@ use restante_proto::{Name, SendRejection, Timestamp, limits};
 use serde::Serialize;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 
+use crate::commands::dry_run;
 use crate::commands::job::{NamedJob, RelationArgs, WaitArgs};
 use crate::commands::queue::hint_if_queue;
 use crate::common::connection::Connection;
@@ -96,7 +98,9 @@ Examples:
   restante publish orders.new.eu '3 chairs'
   restante publish prices --key chair 45
   restante publish alerts --mandatory 'the disk is full'
+  restante publish orders.new.eu --dry-run
   tail -F app.log | restante publish logs.app --lines")]
+#[command(mut_arg("text", optional_in_dry_run))]
 pub struct Publish {
     /// Topic name
     #[arg(value_parser = Name::topic)]
@@ -104,6 +108,9 @@ pub struct Publish {
     /// Fail if no subscription matches the topic and it is not retained
     #[arg(long)]
     mandatory: bool,
+    /// Publish nothing, but show where the message would go, and why not elsewhere
+    #[arg(long, conflicts_with = "lines")]
+    dry_run: bool,
     #[command(flatten)]
     message: MessageArgs,
 }
@@ -193,6 +200,11 @@ impl MessageArgs {
     }
 }
 
+/// Lets a command with `--dry-run` leave out the payload of its [`MessageArgs`].
+pub fn optional_in_dry_run(text: clap::Arg) -> clap::Arg {
+    text.required_unless_present("dry_run")
+}
+
 /// The confirmation that `send` waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum WaitFor {
@@ -247,6 +259,11 @@ impl Publish {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let to = Recipients::Topic(self.topic.clone());
         let sender = Sender { args: &self.message, to, mandatory: self.mandatory, wait: WaitArgs::default() };
+        if self.dry_run {
+            return sender
+                .dry_run(connection, async |client, message| client.dry_run(&self.topic, message).await)
+                .await;
+        }
         sender.run(connection, &RelationArgs::default()).await
     }
 }
@@ -322,6 +339,21 @@ impl Sender<'_> {
         // Ctrl-C skips the close, but not the report of what was sent.
         drop(Interrupt::new()?.race(closing).await);
         sent
+    }
+
+    /// Prints the result of `ask` for the message, whose payload is empty unless one is given. Fails if a publish would.
+    pub async fn dry_run(
+        &self,
+        connection: &Connection,
+        ask: impl AsyncFnOnce(&Client, Message) -> Result<DryRun, Error>,
+    ) -> Result<(), Failure> {
+        let has_payload = self.args.text.is_some() || self.args.file.is_some();
+        let message = self.message(if has_payload { self.read_payload().await? } else { Bytes::new() }, None);
+        let context = format!("cannot do a dry run for {}", self.recipients_text());
+        let run = connection.with_client(async |client| ask(client, message).await.context(context)).await?;
+        let is_rejected = run.rejection.is_some() || (self.mandatory && run.is_unroutable);
+        self.args.output.print(&json::DryRun::from(run), dry_run::text)?;
+        if is_rejected { Err(Failure::new(Exit::Rejected, "the publish would be rejected")) } else { Ok(()) }
     }
 
     /// The queue whose job `--wait` waits for.
@@ -482,6 +514,7 @@ impl Sender<'_> {
 
     fn summary(&self, counters: &LineCounters) -> String {
         let outcome = match counters.offsets {
+            Some((0, _)) if counters.waiting => format!(": waiting for other jobs in {}", self.log_text()),
             Some((0, _)) if counters.delayed => format!(": delayed delivery to {}", self.recipients_text()),
             Some((0, _)) => format!(": reached up to {}", self.reached_text(counters.max_inboxes)),
             Some((first, last)) if matches!(self.to, Recipients::Topic(_)) => {
@@ -589,7 +622,8 @@ impl Sender<'_> {
                 let offset = ack.offset.0;
                 counters.max_inboxes = counters.max_inboxes.max(ack.inboxes);
                 counters.duplicates += u64::from(ack.duplicate);
-                counters.delayed |= ack.scheduled.is_some() || ack.waiting;
+                counters.delayed |= ack.scheduled.is_some();
+                counters.waiting |= ack.waiting;
                 counters.offsets = Some(counters.offsets.map_or((offset, offset), |(first, _)| (first, offset)));
                 LineReport::Accepted { line, ack: self.accepted(ack) }
             }
@@ -646,7 +680,7 @@ impl Sender<'_> {
     fn rejection_failure(&self, error: SendError) -> Failure {
         if let (SendError::Rejected(SendRejection::NoSubscribers), Recipients::Exchange(name)) = (&error, &self.to) {
             return Failure::new(Exit::Rejected, format!("not sent: the message matches no queue of exchange {name}"))
-                .hint("Compare its routing key with `restante binding list`, or publish without --mandatory.");
+                .hint("Add --dry-run to see the nearest bindings, or publish without --mandatory.");
         }
         let (SendError::Rejected(SendRejection::Recipients(unreached)), Recipients::Clients(to)) = (&error, &self.to)
         else {
@@ -732,6 +766,8 @@ struct LineCounters {
     duplicates: u64,
     /// Whether the messages were accepted for delayed delivery.
     delayed: bool,
+    /// Whether the messages wait for other jobs.
+    waiting: bool,
     /// The largest number of inboxes that any line reached.
     max_inboxes: u32,
 }

@@ -313,7 +313,7 @@ async fn end_other_logins(client: &Client, connection: &Connection, name: &Name)
     ended.context(format_args!("changed the password of {name}, but cannot end its other logins"))
 }
 
-/// The objects of the user `name`. A server of release 0.3 cannot list any.
+/// The objects of the user `name`. A server of Restante 0.3 cannot list any.
 async fn objects(client: &Client, name: &Name) -> Result<Vec<Ownership>, Error> {
     client.access().objects(name).await.or_else(|error| if error.needs_upgrade() { Ok(Vec::new()) } else { Err(error) })
 }

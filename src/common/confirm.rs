@@ -33,6 +33,24 @@ impl Confirm {
         self.ask_about_loss(action, Box::pin(loss))
     }
 
+    /// Like [`Self::dropping`], for an action that also ends the objects that `others` counts, such as `(2, "cursor")`.
+    pub async fn dropping_with(
+        self,
+        action: String,
+        loss: impl Future<Output = Result<Loss, Failure>>,
+        others: impl Future<Output = Vec<(u64, &'static str)>>,
+    ) -> Result<(), Failure> {
+        let effect = async {
+            let loss = loss.await?;
+            if loss.is_nothing() {
+                return Ok(None);
+            }
+            let ended = amounts(&others.await);
+            Ok(Some(if ended.is_empty() { format!("drop {loss}") } else { format!("drop {loss}, and end {ended}") }))
+        };
+        self.ask(action, effect).await
+    }
+
     fn ask_about_loss(self, action: String, loss: Pending<'_, Loss>) -> Pending<'_, ()> {
         self.ask(action, async {
             Ok(Some(loss.await?).filter(|loss| !loss.is_nothing()).map(|loss| format!("drop {loss}")))
@@ -71,6 +89,11 @@ impl Confirm {
             Err(error) => Err(Failure::new(Exit::Failed, format!("cannot read from the terminal: {error}"))),
         }
     }
+}
+
+/// Names the amounts that are not zero: `2 messages and 1 result`.
+pub fn amounts(all: &[(u64, &str)]) -> String {
+    Vec::from_iter(all.iter().filter(|(count, _)| *count > 0).map(|(count, noun)| counted(*count, noun))).join(" and ")
 }
 
 /// A number of messages that a command drops, as of the time of the question.

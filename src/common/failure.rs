@@ -162,9 +162,11 @@ impl From<client::Error> for Failure {
             Error::Unauthenticated { .. } => Exit::Unauthenticated,
             Error::Rejected(ErrorCode::PermissionDenied { .. }) => Exit::PermissionDenied,
             Error::Tls { .. } | Error::TlsRequired { .. } | Error::PlaintextCredentials { .. } => Exit::Tls,
-            Error::Rejected(_) | Error::LeaseEnded(_) | Error::Fenced { .. } | Error::RegistrationEnded { .. } => {
-                Exit::Rejected
-            }
+            Error::Rejected(_)
+            | Error::NotRetried { .. }
+            | Error::LeaseEnded(_)
+            | Error::Fenced { .. }
+            | Error::RegistrationEnded { .. } => Exit::Rejected,
             Error::Unreachable { .. } | Error::TimedOut { .. } | Error::Unknown { .. } | Error::Forgotten => {
                 Exit::Unavailable
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use restante_proto::request::query::{Counters, QueueLimit, Stats};
+use restante_proto::request::query::{QueueLimit, Stats};
 
 use crate::common::output::{grouped, human_duration, human_size};
 
@@ -24,7 +24,7 @@ pub fn lines(stats: &Stats) -> Vec<(&'static str, String)> {
         ("oldest", age(stats.oldest_age_ms)),
         ("consumers", grouped(stats.consumers.into())),
         ("rates", rates(stats)),
-        ("totals", totals(&stats.counters)),
+        ("totals", totals(stats)),
     ]
 }
 
@@ -59,22 +59,24 @@ pub fn per_second(per_minute: u64) -> String {
     }
 }
 
-/// Formats how many messages came in, and each way in which some have ended.
-pub fn totals(counters: &Counters) -> String {
-    let endings = counters.endings().into_iter().filter(|(_, count)| *count > 0);
-    endings.fold(format!("{} received", grouped(counters.received)), |text, (name, count)| {
-        format!("{text}, {} {}", grouped(count), name.replace('_', "-"))
-    })
+/// Formats how many messages came in, as the sum of those that are still held and of each way in which some have ended.
+pub fn totals(stats: &Stats) -> String {
+    let endings = stats.counters.endings().into_iter().filter(|(_, count)| *count > 0);
+    let start = format!("{} received = {} held", grouped(stats.counters.received), grouped(stats.held()));
+    endings.fold(start, |text, (name, count)| format!("{text} + {} {}", grouped(count), name.replace('_', "-")))
 }
 
 #[cfg(test)]
 mod tests {
+    use restante_proto::request::query::Counters;
+
     use super::*;
 
     #[test]
     fn totals_name_only_the_endings_that_happened() {
         let counters = Counters { received: 1200, acked: 1000, dead_lettered: 2, ..Counters::default() };
-        assert_eq!(totals(&counters), "1,200 received, 1,000 acked, 2 dead-lettered");
+        let stats = Stats { ready: 190, in_flight: 8, delayed: 5, counters, ..Stats::default() };
+        assert_eq!(totals(&stats), "1,200 received = 198 held + 1,000 acked + 2 dead-lettered");
     }
 
     #[test]

@@ -44,6 +44,8 @@ pub fn render_columns(columns: &[(&str, Align)], rows: &[Vec<String>]) -> String
 }
 
 /// A table of any length on stdout. It is printed in parts with a heading each, so that its memory is bounded.
+///
+/// An empty cell is shown as a dash, and a column is left out of a part in which all of its cells are empty.
 pub struct LongTable<const N: usize> {
     columns: [(&'static str, Align); N],
     rows: Vec<[String; N]>,
@@ -58,7 +60,8 @@ impl<const N: usize> LongTable<N> {
 
     pub fn push(&mut self, row: [String; N]) -> Result<(), Failure> {
         if self.rows.len() == Self::PART_ROWS {
-            output::print(&render(self.columns, &std::mem::take(&mut self.rows)))?;
+            output::print(&self.render())?;
+            self.rows.clear();
         }
         self.rows.push(row);
         Ok(())
@@ -66,7 +69,14 @@ impl<const N: usize> LongTable<N> {
 
     /// Prints the last part, or `if_empty` if there was no row.
     pub fn finish(self, if_empty: &str) -> Result<(), Failure> {
-        if self.rows.is_empty() { output::print(if_empty) } else { output::print(&render(self.columns, &self.rows)) }
+        if self.rows.is_empty() { output::print(if_empty) } else { output::print(&self.render()) }
+    }
+
+    fn render(&self) -> String {
+        let used = Vec::from_iter((0..N).filter(|column| self.rows.iter().any(|row| !row[*column].is_empty())));
+        let or_dash = |cell: &String| if cell.is_empty() { "-".to_owned() } else { cell.clone() };
+        let rows = self.rows.iter().map(|row| used.iter().map(|column| or_dash(&row[*column])).collect());
+        render_columns(&Vec::from_iter(used.iter().map(|column| self.columns[*column])), &Vec::from_iter(rows))
     }
 }
 

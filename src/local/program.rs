@@ -1,5 +1,6 @@
 //! Runs a program for one message, for `work` and `reply --exec`.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
@@ -74,6 +75,8 @@ pub struct Input<'a> {
     /// The file with the job's dependencies, if the program gets one.
     pub dependencies: Option<&'a Path>,
     pub stdout: Stdout,
+    /// Receives the program's process id once it has started.
+    pub pid: Option<&'a Cell<Option<u32>>>,
 }
 
 /// What becomes of a program's stdout.
@@ -115,6 +118,9 @@ impl Program {
     pub async fn run(&self, input: Input<'_>, stop: impl Future) -> Result<Exited, Failure> {
         let cannot_start = |error| Failure::new(Exit::Failed, format!("cannot start {}: {error}", self.path.display()));
         let mut running = Running(self.command(input).spawn().map_err(cannot_start)?);
+        if let Some(pid) = input.pid {
+            pid.set(running.0.id());
+        }
         let mut groups = Groups::new(running.group());
         let mut stdout = Vec::new();
         let mut stderr = Vec::new();

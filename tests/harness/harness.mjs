@@ -40,8 +40,8 @@ process.on("exit", (status) => {
 // Node skips the exit handlers when a signal ends it. The test runner sends SIGTERM to a file that has timed out.
 for (const signal of ["SIGINT", "SIGTERM"]) process.once(signal, () => process.exit(1));
 
-export async function until(condition, { describe = () => String(condition), intervalMs = 20 } = {}) {
-  for (const deadline = Date.now() + TIMEOUT_MS; ; await sleep(intervalMs)) {
+export async function until(condition, { describe = () => String(condition), intervalMs = 20, timeoutMs = TIMEOUT_MS } = {}) {
+  for (const deadline = Date.now() + timeoutMs; ; await sleep(intervalMs)) {
     const value = await condition();
     if (value) return value;
     for (const program of programs) program.check();

@@ -1,4 +1,5 @@
 # Drives the web console in Chromium, through HAProxy with TLS, under a base path and with authentication on.
+# Set SCREENSHOTS to a folder to get pictures of an incident.
 source "$(dirname "${BASH_SOURCE[0]}")/lib.bash"
 need_chromium
 need_proxy haproxy

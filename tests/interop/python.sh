@@ -12,7 +12,7 @@ export MYPY_CACHE_DIR=$cache/mypy RUFF_NO_CACHE=true
 cd clients/python
 
 cargo fmt --check
-sources=(. ../../.ci/runner ../../tests/harness ../../examples/{python,applications} ../../tests/interop/{workers,outbox,applications})
+sources=(. ../../.ci/runner ../../tests/harness ../../examples/{python,applications} ../../tests/interop/{workers,outbox,applications,drill})
 sources+=(../../tests/applications/{fleet,wagtail} ../../tests/upgrade/clients ../../benches/common.py ../../benches/*/)
 ruff check --quiet --config pyproject.toml "${sources[@]}"
 ruff format --quiet --check --config pyproject.toml "${sources[@]}"

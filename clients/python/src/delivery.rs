@@ -1,6 +1,7 @@
 //! Received messages, and the ways to settle them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use futures::{FutureExt as _, TryFutureExt as _};
@@ -16,9 +17,9 @@ use crate::operation::{Operation, Outcome};
 use crate::send::Message;
 use crate::values::{Arg, Data, millis};
 
-/// A received message of any kind.
+/// A received message of any kind, and how often its handler has reported progress.
 #[pyclass(frozen, module = "restante._native")]
-pub struct Delivery(Local<Received>);
+pub struct Delivery(Local<Received>, AtomicU64);
 
 enum Received {
     Message(rust::Delivery),
@@ -70,11 +71,11 @@ fn interruption_name(interruption: Interruption) -> &'static str {
 
 impl Delivery {
     pub fn new(engine: &'static Engine, message: rust::Delivery) -> Self {
-        Self(Local::new(engine, Received::Message(message)))
+        Self(Local::new(engine, Received::Message(message)), AtomicU64::new(0))
     }
 
     pub fn of_job(engine: &'static Engine, job: rust::Job) -> Self {
-        Self(Local::new(engine, Received::Job(job.context(), Arc::new(Mutex::new(Some(job))))))
+        Self(Local::new(engine, Received::Job(job.context(), Arc::new(Mutex::new(Some(job))))), AtomicU64::new(0))
     }
 
     fn message(&self) -> &rust::Delivery {
@@ -272,7 +273,13 @@ impl Delivery {
         Ok(Operation::new(self.0.engine(), async move { Ok(interruption_name(interrupted.await)) }))
     }
 
+    #[getter]
+    fn progress_reports(&self) -> u64 {
+        self.1.load(Ordering::Relaxed)
+    }
+
     fn progress(&self, text: &str) -> PyResult<Outcome> {
+        self.1.fetch_add(1, Ordering::Relaxed);
         Ok(Outcome::new(self.0.engine(), self.with_job(|context, _| context.progress(text))?))
     }
 

@@ -7,7 +7,10 @@ use pyo3::prelude::*;
 use restante_client::{BulkAction, Client, Dependency, Error, Id, JobAction, JobFilter, Name};
 use restante_proto::ErrorCode;
 use restante_proto::job::JobState;
+use restante_proto::job::search::JobDetails;
+use restante_proto::monitoring::explanation::{Cause, WaitReason};
 use restante_proto::request::query::Page;
+use serde::Serialize;
 
 use crate::engine::Engine;
 use crate::failure::Failure;
@@ -25,10 +28,20 @@ argument!(JobFilter, |object| fold_keywords(&object, JobFilter::default(), |mut 
         "until" => filter.until = Some(value.extract::<SystemTime>()?.into()),
         "error" => filter.error = Some(value.extract()?),
         "text" => filter.text = Some(value.extract()?),
+        "group" => filter.group = Some(value.extract()?),
+        "key" => filter.key = Some(value.extract()?),
+        "unique_key" => filter.unique_key = Some(unique_key(value.extract()?)?),
+        "priority" => filter.priority = Some(value.extract()?),
+        "reason" => filter.reason = Some(value.extract::<&str>()?.parse().map_err(Failure::invalid)?),
         _ => return Ok(None),
     }
     Ok(Some(filter))
 })?);
+
+fn unique_key(hash: &str) -> PyResult<u128> {
+    let parsed = u128::from_str_radix(hash, 16).ok().filter(|_| hash.len() == 32);
+    parsed.ok_or_else(|| one_of(hash, "the unique_key of a job's details, which has 32 hexadecimal digits"))
+}
 
 argument!(JobState, |object| {
     let name: String = object.extract()?;
@@ -41,8 +54,22 @@ argument!(JobAction, |object| match object.extract::<String>()?.as_str() {
     "cancel" => JobAction::Cancel,
     "delete" => JobAction::Delete,
     "run_now" => JobAction::RunNow,
-    other => return Err(one_of(other, "\"retry\", \"cancel\", \"delete\" or \"run_now\"")),
+    "requeue" => JobAction::Requeue,
+    other => return Err(one_of(other, "\"retry\", \"requeue\", \"cancel\", \"delete\" or \"run_now\"")),
 });
+
+/// A job's details, with the reason that their cause belongs to.
+#[derive(Serialize)]
+pub struct Details {
+    job: JobDetails,
+    reason: Option<WaitReason>,
+}
+
+impl From<JobDetails> for Details {
+    fn from(job: JobDetails) -> Self {
+        Self { reason: job.cause.and_then(Cause::reason), job }
+    }
+}
 
 /// Takes a step for each item, which has whether more follow, and the numbers of changed and skipped jobs so far.
 pub fn steps(engine: &'static Engine, action: BulkAction) -> Stream {

@@ -9,9 +9,9 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 use restante_client::{
     Address, Bookmark, Cursor, Id, InboxPage, InboxQuota, InboxSettings, JobAction, JobCursor, JobFilter, Message,
-    MessageState, MissedPolicy, Name, NamespaceQuota, Overflow, OverlapPolicy, QueueOptions, QueuePage, QueueSetting,
-    RateLimit, Recipients, Registration, Retention, RetrySetting, Schedule, ScheduleInfo, Start, StatusDetail, Timing,
-    WhenFull,
+    MessageState, MissedPolicy, Name, NamespaceQuota, Overflow, OverlapPolicy, PauseTarget, QueueOptions, QueuePage,
+    QueueProblem, QueueSetting, RateLimit, Recipients, Registration, Retention, RetrySetting, Schedule, ScheduleInfo,
+    Start, StatusDetail, Timing, WhenFull,
 };
 use restante_proto::job::declaration::{Announcement, ReleaseName};
 use restante_proto::queue::settings::{DECLARATIONS, Kind};
@@ -92,6 +92,7 @@ pub fn start(
             client.set_inbox(&name, InboxSettings { overflow: overflow.0, retain_messages, retain_ms, max_bytes }).await?
         },
         inbox_set_retry(name: String, options: Arg<Vec<RetrySetting>>) => client.set_inbox_retry(&name, options.0).await?,
+        inbox_why(name: String) => Data(client.why_inbox(&name).await?),
         inbox_purge(name: String) => client.purge_inbox(&name).await?,
         inbox_peek(name: String, after: Option<Arg<Bookmark>>, limit: u32) =>
             inbox_page(engine, client.peek(&name, after.map(cursor), limit).await?),
@@ -126,11 +127,23 @@ pub fn start(
         queue_subscriptions(name: String) => Data(client.queue(&name).subscriptions().await?),
         queue_consumers(name: String) => Data(client.queue(&name).consumers().await?),
         queue_pause_for(name: String, duration: Arg<Duration>) => client.queue(&name).pause_for(duration.0).await?,
+        queue_why(name: String) => Data(client.queue(&name).why().await?),
+        queue_pause_jobs(name: String, target: Arg<PauseTarget>) => client.queue(&name).pause_jobs(target.0).await?,
+        queue_resume_jobs(name: String, target: Arg<PauseTarget>) => client.queue(&name).resume_jobs(target.0).await?,
+        queue_mute(name: String, problem: Option<Arg<QueueProblem>>, duration: Option<Arg<Duration>>) =>
+            client.queue(&name).mute(problem.map(|it| it.0), duration.map(|it| it.0)).await?,
+        queue_unmute(name: String, problem: Option<Arg<QueueProblem>>) =>
+            client.queue(&name).unmute(problem.map(|it| it.0)).await?,
+        queue_disconnect(name: String, consumer: u64) => client.queue(&name).disconnect(Id(consumer)).await?,
+        workers() => {
+            let workers = client.workers().await?;
+            (Data(workers.consumers), Data(workers.pollers))
+        },
         queue_tasks(name: String) => Data(client.queue(&name).tasks().await?),
         queue_search(name: String, filter: Arg<JobFilter>, cursor: Option<String>, limit: u32) => {
             let cursor = cursor.map(|cursor| cursor.parse::<JobCursor>()).transpose().map_err(Failure::invalid)?;
             let page = client.queue(&name).search(&filter.0, cursor, limit).await?;
-            (Data(page.jobs), page.next.map(|next| next.to_string()))
+            (Data(Vec::from_iter(page.jobs.into_iter().map(jobs::Details::from))), page.next.map(|next| next.to_string()))
         },
         queue_count(name: String, filter: Arg<JobFilter>) => Data(client.queue(&name).count(&filter.0).await?.groups),
         queue_bulk(name: String, action: Arg<JobAction>, filter: Arg<JobFilter>) => {
@@ -146,8 +159,11 @@ pub fn start(
             Data(jobs::dependencies_of(client, starts, limit, with_results).await?),
         job_dependencies(queue: String, id: u64, start: u32, limit: u32, with_results: bool) =>
             Data(client.queue(&queue).job(Id(id)).dependencies(start, limit, with_results).await?),
-        job_details(queue: String, id: u64) => Data(client.queue(&queue).job(Id(id)).details().await?),
+        job_details(queue: String, id: u64) =>
+            Data(jobs::Details::from(client.queue(&queue).job(Id(id)).details().await?)),
         job_retry(queue: String, id: u64) => client.queue(&queue).job(Id(id)).retry().await?,
+        job_requeue(queue: String, id: u64) => client.queue(&queue).job(Id(id)).requeue().await?,
+        job_why(queue: String, id: u64) => Data(client.queue(&queue).job(Id(id)).why().await?),
         job_delete(queue: String, id: u64) => client.queue(&queue).job(Id(id)).delete().await?,
         job_follow(queue: String, id: u64, timeout: Option<Arg<Duration>>) =>
             Data(client.queue(&queue).job(Id(id)).follow(timeout.map_or(Duration::MAX, |it| it.0)).await?),
@@ -373,6 +389,15 @@ fn namespace_quota(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Option<Name
 argument!(Vec<RetrySetting>, |object| changes(&object, retry_setting)?);
 argument!(QueueOptions, |object| changes(&object, queue_setting)?.into());
 argument!(Vec<NamespaceQuota>, |object| changes(&object, namespace_quota)?);
+
+argument!(QueueProblem, |object| object.extract::<String>()?.parse().map_err(Failure::invalid)?);
+
+// A tuple of the task and the group.
+argument!(PauseTarget, |object| match object.extract::<(Option<String>, Option<String>)>()? {
+    (Some(task), None) => PauseTarget::Task(Name::new(&task).map_err(Failure::from)?),
+    (None, Some(group)) => PauseTarget::Group(group),
+    _ => return Err(Failure::invalid("give either a task or a group").into()),
+});
 
 // A tuple of the expression and the zone, or a duration.
 argument!(Timing, |object| match object.is_instance_of::<PyTuple>() {

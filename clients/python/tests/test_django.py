@@ -263,6 +263,16 @@ def test_cancellation_finishes_a_running_task(events: list[tuple[str, str]]) -> 
     assert events == [("started", "RUNNING"), ("finished", "FAILED")]
 
 
+def test_requeue_does_not_finish_a_running_task(events: list[tuple[str, str]]) -> None:
+    calls.clear()
+    handle = prepare(until_interrupted).enqueue()
+    with backend().tasks.background_worker(grace=0):
+        eventually(lambda: calls)
+        assert handle.requeue()
+        eventually(lambda: len(calls) == 2)
+        assert events == [("started", "RUNNING"), ("started", "RUNNING")]
+
+
 def test_schedules(work: Callable[[], None], restante_client: restante.Client) -> None:
     with options():
         backend().tasks.schedule("bare", endless, every=3600)

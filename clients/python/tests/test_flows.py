@@ -274,7 +274,7 @@ def test_rejected_flow_is_cancelled(idle: App) -> None:
     for rejected in flow, idle.tasks.chord(map(idle.add.prepare, range(3)), idle.collect.step()):
         pytest.raises(restante.LimitExceededError, rejected.enqueue, on_failure="run")
         assert {job.state for job in idle.queue.jobs()} == {"cancelled"}
-        assert not list(idle.adding.jobs())
+        assert {job.state for job in idle.adding.jobs()} == {"cancelled"}
 
 
 def test_resuming_never_reorders_results(idle: App) -> None:
@@ -282,7 +282,7 @@ def test_resuming_never_reorders_results(idle: App) -> None:
     blocker = idle.add.enqueue(0)
     chord = idle.tasks.chord([idle.add.prepare(0), idle.echo.prepare(2), idle.echo.prepare(3)], idle.total.step())
     pytest.raises(restante.LimitExceededError, chord.enqueue, idempotency_key="key")
-    blocker.cancel()
+    assert idle.adding.job(blocker.id).delete()
     with pytest.raises(restante.RejectedError, match="new idempotency key"):
         chord.enqueue(idempotency_key="key")
     assert [job.state for queue in (idle.queue, idle.adding) for job in queue.jobs()] == ["waiting"] * 5

@@ -3,7 +3,7 @@ import { type CallOptions, checkInteger, checkOptions, segment, show } from "./a
 import { hasCode } from "./errors.js";
 import type { Context } from "./handle.js";
 import { Inbox } from "./inbox.js";
-import { decodeJob, type JobInfo } from "./jobs/info.js";
+import { decodeJob, type JobInfo, PAGE_MAX } from "./jobs/info.js";
 import {
   type Destination,
   describe,
@@ -30,6 +30,8 @@ import { Worker } from "./worker/worker.js";
 export type ClientInfo = Camel<Wire["Client"]>;
 /** A topic as it is listed. */
 export type TopicSummary = Camel<Wire["Topic"]>;
+/** The consumers of all queues, by queue and then oldest first, and the workers that poll and hold no lease. */
+export type Workers = Camel<Omit<Wire["Workers"], "more">>;
 
 export interface RequestOptions
   extends Pick<MessageOptions, "headers" | "contentType" | "key" | "group" | "priority">,
@@ -172,6 +174,18 @@ export class Client {
   /** Lists the queues, sorted by name. */
   queues(options?: CallOptions): Promise<QueueInfo[]> {
     return this.#list<Wire["Queue"]>("queues", options);
+  }
+
+  /** Lists the workers of all queues that the caller may monitor. A process has one consumer for each of its queues. */
+  async workers({ signal }: CallOptions = {}): Promise<Workers> {
+    const consumers: Wire["Workers"]["consumers"] = [];
+    for (;;) {
+      const query = { limit: PAGE_MAX, after_queue: consumers.at(-1)?.queue, after: consumers.at(-1)?.id };
+      const request = { action: "listing workers", method: "GET", path: "/workers", query, signal } as const;
+      const page = await this.#context.transport.request<Wire["Workers"]>(request);
+      consumers.push(...page.consumers);
+      if (!page.more) return camel({ consumers, pollers: page.pollers });
+    }
   }
 
   /** Lists the topics, sorted by name. */

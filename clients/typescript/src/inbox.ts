@@ -2,6 +2,7 @@ import { type CallOptions, checkInteger, checkOptions, milliseconds, show } from
 import { abortable, type Batcher, ignore, randomId } from "./async.js";
 import { hasCode } from "./errors.js";
 import { type Context, Recipient } from "./handle.js";
+import type { Explanation } from "./jobs/info.js";
 import { type Destination, encodeAll, Message, type MessageOptions, type Outgoing, replyTo } from "./message.js";
 import type { Payload } from "./payload.js";
 import type { DeclaredQueues } from "./transport/declared-queues.js";
@@ -87,6 +88,11 @@ export class Inbox extends Recipient {
   /** @internal */
   protected get destination(): Destination {
     return this.name;
+  }
+
+  /** Counts the messages by the cause of their wait, and says what helps. */
+  async why({ signal }: CallOptions = {}): Promise<Explanation> {
+    return camel(await this.call<Wire["Explanation"]>("explaining the inbox of", "GET", "/inbox/why", { signal }));
   }
 
   async info({ signal }: CallOptions = {}): Promise<InboxInfo> {

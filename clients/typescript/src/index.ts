@@ -2,7 +2,7 @@
 
 export type { Access, Identity, NewToken, TokenInfo, TokenOptions } from "./access.js";
 export type { CallOptions } from "./arguments.js";
-export type { Client, ClientInfo, RequestOptions, TopicSummary } from "./client.js";
+export type { Client, ClientInfo, RequestOptions, TopicSummary, Workers } from "./client.js";
 export type { Cursor, CursorInfo, CursorMessage, CursorOptions } from "./cursor.js";
 export {
   AuthenticationError,
@@ -43,7 +43,7 @@ export type {
   RetryPolicy,
 } from "./inbox.js";
 export type { JobHandle, WaitOptions } from "./job-handle.js";
-export type { Dependency, JobInfo, JobState } from "./jobs/info.js";
+export type { Dependency, Explanation, JobInfo, JobState, WaitReason } from "./jobs/info.js";
 export type { Debounce, FailurePolicy, JobRef, RelationOptions, Unique } from "./jobs/relations.js";
 export type {
   BulkAction,
@@ -59,7 +59,16 @@ export type { Destination, Message, MessageOptions, Outgoing, PublishAck, SendOp
 export type { ReadOptions, Start, TopicMessage } from "./pages.js";
 export type { Content, Payload } from "./payload.js";
 export type { Producer } from "./producer.js";
-export type { Queue, QueueInfo, QueueSettings, RedriveOptions, TaskStatistics } from "./queue.js";
+export type {
+  MuteOptions,
+  PauseTarget,
+  Queue,
+  QueueInfo,
+  QueueProblem,
+  QueueSettings,
+  RedriveOptions,
+  TaskStatistics,
+} from "./queue.js";
 export type { Schedule, ScheduleDefinition, ScheduleInfo, ScheduleOptions } from "./schedule.js";
 export type { ConnectOptions, Logger, TlsOptions } from "./settings.js";
 export type { AroundHook, EnqueueHook, ScopeHook, TaskHook, TaskRun } from "./tasks/hooks.js";

@@ -1,11 +1,20 @@
 import { type CallOptions, checkInteger, checkOptions, milliseconds } from "./arguments.js";
 import { JobPendingError } from "./errors.js";
-import { type Dependency, decodeJob, failureOf, type JobInfo, nameOf, pathOf, readDependencies } from "./jobs/info.js";
+import {
+  type Dependency,
+  decodeJob,
+  type Explanation,
+  failureOf,
+  type JobInfo,
+  nameOf,
+  pathOf,
+  readDependencies,
+} from "./jobs/info.js";
 import { changeJobs } from "./jobs/search.js";
 import type { PublishAck } from "./message.js";
 import { Content } from "./payload.js";
 import { POLL_MS, type Transport } from "./transport/transport.js";
-import type { Wire } from "./wire.js";
+import { camel, type Wire } from "./wire.js";
 
 /** How long a poll lasts when waits take turns, in milliseconds. */
 const SHORT_POLL_MS = 2000;
@@ -116,7 +125,8 @@ export class JobHandle<Result = Content> {
   }
 
   /**
-   * Removes the job from its queue. If it is running, the signal of its handler aborts.
+   * Cancels the job and those that depend on it. If it is running, the signal of its handler aborts. `retry` undoes this
+   * until the job's `retryUntil`.
    *
    * @throws {@link RejectedError} with the code `wrong_job_state` if it has already ended in another way.
    */
@@ -131,9 +141,28 @@ export class JobHandle<Result = Content> {
     return (await this.#transport.request<Wire["Readied"]>(request)).readied > 0;
   }
 
-  /** Returns a dead letter to its queue with new attempts, or ends a backoff. Returns whether it has done either. */
+  /** Retries a dead letter with new attempts, ends a backoff, or undoes a `cancel`. Returns whether it could. */
   async retry({ signal }: CallOptions = {}): Promise<boolean> {
     return (await changeJobs(this.#transport, this.queue, "retry", [this.id], signal)).changed > 0;
+  }
+
+  /**
+   * Aborts the signal of a running job without counting the attempt, and returns whether it was running. The job is ready
+   * again once its handler has ended, or else when its lease has.
+   */
+  async requeue({ signal }: CallOptions = {}): Promise<boolean> {
+    return (await changeJobs(this.#transport, this.queue, "requeue", [this.id], signal)).changed > 0;
+  }
+
+  /** Explains why the job waits, or says that it does not. */
+  async why({ signal }: CallOptions = {}): Promise<Explanation> {
+    const request = {
+      action: `explaining ${nameOf(this)}`,
+      method: "GET",
+      path: `${pathOf(this)}/why`,
+      signal,
+    } as const;
+    return camel(await this.#transport.request<Wire["Explanation"]>(request));
   }
 
   /** Removes a dead letter, or a job that is neither running nor ended, without a record. Returns whether it has. */

@@ -1,9 +1,9 @@
-import { type CallOptions, checkInteger, checkOptions } from "./arguments.js";
-import { NotFoundError } from "./errors.js";
+import { type CallOptions, checkInteger, checkOptions, checkType } from "./arguments.js";
+import { invalid, NotFoundError } from "./errors.js";
 import { QUEUE_SETTINGS } from "./generated/openapi.js";
 import { type Context, Recipient } from "./handle.js";
 import { JobHandle } from "./job-handle.js";
-import { type JobInfo, PAGE_MAX } from "./jobs/info.js";
+import { type Explanation, type JobInfo, PAGE_MAX } from "./jobs/info.js";
 import { pauseQueue } from "./jobs/pause.js";
 import {
   type BulkAction,
@@ -17,6 +17,7 @@ import {
   Search,
 } from "./jobs/search.js";
 import { type Destination, Message } from "./message.js";
+import type { Query } from "./transport/transport.js";
 import { type Camel, camel, snake, type Wire } from "./wire.js";
 
 /** Settings of a queue. Omitted ones keep their value, and `null` removes a limit. */
@@ -25,6 +26,16 @@ export type QueueSettings = Camel<Wire["QueueSettingsRequest"]>;
 export type QueueInfo = Camel<Wire["Queue"]>;
 /** The attempts of each task of a queue, and histograms of their waiting and running times. */
 export type TaskStatistics = Camel<Wire["Tasks"]>;
+
+/** The jobs of a queue that a pause applies to. */
+export type PauseTarget = { task: string } | { group: string };
+/** The code of a problem that one queue can have. */
+export type QueueProblem = Wire["QueueProblem"];
+
+export interface MuteOptions extends CallOptions {
+  /** How long the mute lasts. Default: until `unmute`. */
+  durationMs?: number | undefined;
+}
 
 export interface RedriveOptions extends CallOptions {
   /** The queue to move the messages to. Default: the origin of each. */
@@ -44,6 +55,14 @@ export function encodeSettings(settings: QueueSettings): object {
     if (typeof value === "number") checkInteger(name, value);
   }
   return snake(settings);
+}
+
+function encodeTarget(target: PauseTarget): Query {
+  checkOptions("a pause", target, ["task", "group"]);
+  const given = Object.entries(target).filter(([, name]) => name !== undefined);
+  if (given.length !== 1) throw invalid("a pause needs either a task or a group");
+  for (const [kind, name] of given) checkType(`the ${kind} of a pause`, name, "string");
+  return target;
 }
 
 /** A queue that workers share. Except for `declare`, its methods throw {@link NotFoundError} if it is missing. */
@@ -86,6 +105,46 @@ export class Queue extends Recipient {
   /** Ends both kinds of pause. */
   async resume(options?: CallOptions): Promise<void> {
     await this.update({ paused: false }, options);
+  }
+
+  /** Stops leasing the jobs of one task or one group. Running ones continue. A queue has up to 64 such pauses. */
+  async pauseJobs(target: PauseTarget, { signal }: CallOptions = {}): Promise<void> {
+    await this.call("pausing jobs of", "PUT", "/pauses", { query: encodeTarget(target), signal });
+  }
+
+  /** Undoes `pauseJobs`. */
+  async resumeJobs(target: PauseTarget, { signal }: CallOptions = {}): Promise<void> {
+    await this.call("resuming jobs of", "DELETE", "/pauses", { query: encodeTarget(target), signal });
+  }
+
+  /** Counts the messages by the cause of their wait, follows each cause to its root, and says what helps. */
+  async why({ signal }: CallOptions = {}): Promise<Explanation> {
+    return camel(await this.call<Wire["Explanation"]>("explaining", "GET", "/why", { signal }));
+  }
+
+  /** Keeps this problem, or else all of the queue's, from affecting the health and the alerts. */
+  async mute(problem?: QueueProblem, options: MuteOptions = {}): Promise<void> {
+    checkOptions("mute", options, ["durationMs", "signal"]);
+    checkInteger("durationMs", options.durationMs, 1);
+    const query = { problem, duration_ms: options.durationMs };
+    await this.call("muting", "PUT", "/mutes", { query, signal: options.signal });
+  }
+
+  /** Undoes `mute`, for one problem or for all. */
+  async unmute(problem?: QueueProblem, { signal }: CallOptions = {}): Promise<void> {
+    await this.call("unmuting", "DELETE", "/mutes", { query: { problem }, signal });
+  }
+
+  /**
+   * Ends the consumer with this `id` from `Client.workers`, requeues the jobs that it holds, and returns their number. A
+   * worker whose process still runs stops those jobs, and continues as a new consumer.
+   */
+  async disconnect(consumer: number, { signal }: CallOptions = {}): Promise<number> {
+    checkInteger("the id of a consumer", consumer ?? Number.NaN);
+    const path = `/consumers/${consumer}`;
+    // There is no answer if an earlier attempt of this call has ended the consumer.
+    const answer = await this.call<Wire["Requeued"] | undefined>("disconnecting from", "DELETE", path, { signal });
+    return answer?.requeued ?? 0;
   }
 
   async info({ signal }: CallOptions = {}): Promise<QueueInfo> {

@@ -49,7 +49,7 @@ export interface ConnectOptions {
    * times as long, and a server that turns out to be distant gets up to that time. Default: 2,000.
    */
   connectTimeoutMs?: number | undefined;
-  /** Default: `console`. */
+  /** Default: `console`, whose lines then begin with the time and the level. */
   logger?: Logger | undefined;
 }
 

@@ -37,6 +37,16 @@ pub(crate) fn describe_administration(command: &Command<'_>) -> Option<String> {
         Operation::Purge(address) => format!("purge {address}"),
         Operation::UpdateQueue { queue, settings } => format!("update queue {queue}: {}", describe_settings(settings)),
         Operation::PauseQueue { queue, duration_ms } => format!("pause queue {queue} for {duration_ms} ms"),
+        Operation::PauseJobs { queue, target, paused } => {
+            format!("{} {target} of queue {queue}", if *paused { "pause" } else { "resume" })
+        }
+        Operation::MuteProblem { queue, problem, muted, duration_ms } => format!(
+            "{} {} of queue {queue}{}",
+            if *muted { "mute" } else { "unmute" },
+            problem.map_or("all problems", |problem| problem.code()),
+            duration_ms.filter(|_| *muted).map(|millis| format!(" for {millis} ms")).unwrap_or_default()
+        ),
+        Operation::DisconnectConsumer { queue, consumer } => format!("disconnect consumer {consumer} of queue {queue}"),
         Operation::DeleteQueue { queue } => format!("delete queue {queue}"),
         Operation::DeleteMessage { queue, offset, .. } => format!("delete message {} of queue {queue}", offset.0),
         Operation::Redrive { queue, to: Some(to), .. } => format!("redrive queue {queue} to queue {to}"),
@@ -51,6 +61,7 @@ pub(crate) fn describe_administration(command: &Command<'_>) -> Option<String> {
                 JobAction::Delete => "delete",
                 JobAction::Retry => "retry",
                 JobAction::RunNow => "run",
+                JobAction::Requeue => "requeue",
             };
             format!("{action} up to {} jobs of queue {}", change.jobs.len(), change.queue)
         }

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use restante_proto::job::dependencies::JobRef;
 use restante_proto::job::{JobInfo, JobState};
 use restante_proto::queue::LeaseStatus;
 use restante_proto::security::auth::AuthFailure;
 use restante_proto::security::permission::BadPermission;
 use restante_proto::wire::client::SendFailure;
 use restante_proto::{
-    AccessKind, BadName, ClusterId, Epoch, ErrorCode, ExceededQuota, Name, Offset, SendRejection, limits,
+    AccessKind, BadName, ClusterId, Epoch, ErrorCode, ExceededQuota, MessageId, Name, Offset, SendRejection, limits,
 };
 use restante_runtime::tls::TlsError;
 
@@ -54,6 +55,14 @@ pub enum Error {
     /// A job has ended without a result: it was dead-lettered, cancelled or has expired, or its queue has no record of it.
     #[error("{}", describe_failure(.0))]
     JobFailed(Box<JobInfo>),
+    /// [`JobHandle::retry_checked`](crate::JobHandle::retry_checked) has changed nothing.
+    #[error("job {id} was not retried: {obstacle}")]
+    NotRetried {
+        /// The job's id.
+        id: MessageId,
+        /// What has prevented the retry.
+        obstacle: RetryObstacle,
+    },
     /// The options of a worker are out of range.
     #[error("invalid worker: {0}")]
     InvalidWorker(String),
@@ -312,6 +321,39 @@ impl Error {
             false => self,
         }
     }
+}
+
+/// Why a job was not retried. The client infers it from the state that the job had just after the request.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RetryObstacle {
+    /// The job is running. [`JobHandle::requeue`](crate::JobHandle::requeue) ends its attempt.
+    #[error("it is running; requeue it to end this attempt and start another")]
+    Running,
+    /// The job has ended, and its queue does not have its message any more.
+    #[error("its queue no longer keeps it; send it again")]
+    NotKept,
+    /// The job is cancelled and kept, but its queue has no room for it.
+    #[error("its queue is full; retry it when there is room")]
+    QueueFull,
+    /// A dependency of the cancelled job is still failed or cancelled. It is `None` if the caller may not read it.
+    #[error("{}; retry that job first", .0.as_ref().map_or(
+        "one of its dependencies has failed or was cancelled".to_owned(),
+        |job| format!("its dependency, job {} of queue {}, has failed or was cancelled", job.id, job.queue)
+    ))]
+    Dependency(Option<JobRef>),
+    /// The job is debounced, and this newer job has taken its place.
+    #[error("it is debounced, and job {0} has replaced it")]
+    Replaced(MessageId),
+    /// The job was dead-lettered without an attempt, because of its dependencies.
+    #[error("it has never run, because of its dependencies; send it again")]
+    NeverRan,
+    /// The job is a dead letter that cannot be moved.
+    #[error("its queue is full, a consumer of the dead-letter queue holds it, or that queue no longer has it")]
+    DeadLetterUnavailable,
+    /// The job is in a state to which a retry does not apply.
+    #[error("its state is {0}, and only dead-lettered, retrying and cancelled jobs can be retried")]
+    State(JobState),
 }
 
 /// Why a send got no publish ack. The variant says whether the message may have been stored.

@@ -10,6 +10,7 @@
 //! * [`Worker`] runs a handler on the jobs of one or more queues, and a [`JobHandle`] follows one job to its result.
 //! * A job can be [unique](Message::unique) or [debounced](Message::debounce), or [wait for others](Message::depends_on).
 //! * [`Queue::search`] finds jobs by task, state or error, and a [`BulkAction`] retries, cancels or deletes them.
+//! * [`Queue::why`] explains why jobs wait, and [`JobHandle::requeue`] and [`Queue::pause_jobs`] resolve that without losing any.
 //! * [`ScheduleHandle`] has the cluster send a message by a cron expression or at an interval.
 //! * [`Topic`] manages a topic. If it is retained, a [`TopicReader`] replays its messages and then follows new ones.
 //! * [`Requester`] implements request/reply with a deadline.
@@ -55,13 +56,14 @@ pub use restante_proto::messaging::retention::{Bookmark, Retention, Start};
 pub use restante_proto::messaging::sharing::{
     Address, Delivered, DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Recipients, WhenFull,
 };
-pub use restante_proto::monitoring::{cluster, history, overview};
+pub use restante_proto::monitoring::{cluster, explanation, history, overview};
+pub use restante_proto::queue::controls::{Mute, PauseTarget, QueueProblem};
 pub use restante_proto::queue::{
     DeadLetter, History, LeaseStatus, Nack, QueueSetting, QueueSettings, RateLimit, RetryPolicy, RetrySetting,
 };
 pub use restante_proto::request::operation::{Operation, Outcome};
 pub use restante_proto::request::query::{
-    Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, LastValueInfo, MessageState, Page, Query, QueueInfo,
+    Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, LastValueInfo, MessageState, Page, Poller, Query, QueueInfo,
     QueueLimit, Rates, SessionInfo, Stats, Subscription, TopicDetails, TopicLog,
 };
 pub use restante_proto::security::access::{
@@ -89,10 +91,11 @@ pub use self::api::{
     JobContext, JobCounts, JobHandle, NackFuture, NewToken, Outgoing, Presence, PresenceChange, Producer,
     PublishAckFuture, Queue, QueueConsumer, QueueOptions, QueuePage, QueuedMessage, REPLY_TO, ReceiptFuture, Redriven,
     ReleaseHandle, RequestError, Requester, RetentionOptions, RetryOptions, Routing, ScheduleHandle, ScheduledMessage,
-    Slot, Topic, TopicEvent, TopicReader, Totals, TrackedSend, Verdict, Worker, default_max_wait,
+    Slot, Topic, TopicEvent, TopicReader, Totals, TrackedSend, Verdict, Worker, Workers, default_max_wait,
+    unique_key_hash,
 };
 pub use self::credentials::Credentials;
-pub use self::error::{AbortReason, Error, ReceiptError, SendError};
+pub use self::error::{AbortReason, Error, ReceiptError, RetryObstacle, SendError};
 pub use self::message::{Delivery, DeliveryBatch, Interruption, Message, PublishAck, Registration};
 pub use self::settings::{ClientSettings, ConsumeOptions, WorkerOptions};
 

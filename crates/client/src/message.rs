@@ -400,7 +400,8 @@ impl Delivery {
 pub enum Interruption {
     /// The lease has expired or its consumer has ended. The job may already run elsewhere.
     LeaseLost,
-    /// The job was [cancelled](crate::JobHandle::cancel).
+    /// The job was [cancelled](crate::JobHandle::cancel) or [requeued](crate::JobHandle::requeue), or has reached its queue's
+    /// [timeout](crate::QueueOptions::job_timeout). The worker is not told which, so the job may arrive again.
     Cancelled,
     /// The job has reached its worker's [timeout](crate::WorkerOptions::job_timeout), which counts an attempt.
     TimedOut,
@@ -412,7 +413,7 @@ impl fmt::Display for Interruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::LeaseLost => "the lease was lost",
-            Self::Cancelled => "the job was cancelled",
+            Self::Cancelled => "the job was cancelled or requeued, or has reached its queue's timeout",
             Self::TimedOut => "the job timed out",
             Self::Shutdown => "the worker is shutting down",
         })

@@ -225,6 +225,7 @@ const WEIGHT_MAX: u32 = 1000;
 pub struct WorkerOptions {
     pub(crate) concurrency: u32,
     pub(crate) job_timeout: Option<Duration>,
+    pub(crate) stop_timeout: Option<Duration>,
     pub(crate) max_jobs: Option<u64>,
     max_prefetch: Option<u32>,
     pub(crate) weights: BTreeMap<String, u32>,
@@ -237,6 +238,7 @@ impl WorkerOptions {
         Self {
             concurrency,
             job_timeout: None,
+            stop_timeout: Some(Duration::from_secs(5)),
             max_jobs: None,
             max_prefetch: None,
             weights: BTreeMap::new(),
@@ -248,6 +250,12 @@ impl WorkerOptions {
     /// during which its results wait for space does not count. Default: `None`, so a handler that hangs keeps its lease.
     pub fn job_timeout(self, timeout: impl Into<Option<Duration>>) -> Self {
         Self { job_timeout: timeout.into().map(|timeout| timeout.min(DURATION_MAX)), ..self }
+    }
+
+    /// How long [`Worker::run`](crate::Worker::run) lets an [interrupted](crate::JobContext::interrupted) handler continue before it
+    /// drops the handler's future. With `None`, a handler that hangs keeps its slot for ever. Default: 5 s.
+    pub fn stop_timeout(self, timeout: impl Into<Option<Duration>>) -> Self {
+        Self { stop_timeout: timeout.into().map(|timeout| timeout.min(DURATION_MAX)), ..self }
     }
 
     /// Stops the worker once it has started this many jobs. Default: `None`.

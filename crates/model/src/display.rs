@@ -145,6 +145,12 @@ impl fmt::Display for Event {
             Self::LeaseCancelled { consumer, tag, message, .. } => {
                 write!(f, "{message} was cancelled, and consumer {consumer} must stop it and settle lease {tag}")
             }
+            Self::LeaseStopped { consumer, tag, message, stop, .. } => {
+                write!(f, "consumer {consumer} must stop {message} and settle lease {tag} ({stop:?})")
+            }
+            Self::CancelledKept { place, message } => write!(f, "{place} keeps {message} for a retry"),
+            Self::CancelledLeft { message, retried: true } => write!(f, "the cancelled {message} was retried"),
+            Self::CancelledLeft { message, retried: false } => write!(f, "the cancelled {message} was discarded"),
             Self::LeaseExtended { consumer, tag, lease, message, .. } => {
                 write!(f, "lease {tag} of consumer {consumer} on {message} now ends at {} ms", lease.deadline)
             }

@@ -18,7 +18,7 @@ use restante_proto::{
     ReplicaId, RequestId, SendOutcome, SendRejection, Sequence, Tag, Timestamp,
 };
 
-use crate::{Cursor, Delayed, Lease, Message, Owner, Stored, Tracked, Work};
+use crate::{Cursor, Delayed, Lease, Message, Owner, Stop, Stored, Tracked, Work};
 
 /// One part of applying an entry.
 #[derive(Debug, Clone)]
@@ -279,6 +279,13 @@ pub enum Event {
     LeaseExtended { place: Place, consumer: ConsumerId, tag: Tag, lease: Lease, message: Arc<Message> },
     /// A running job was cancelled. Its lease lasts until its consumer has stopped it.
     LeaseCancelled { place: Place, consumer: ConsumerId, tag: Tag, message: Arc<Message> },
+    /// An operator or the job timeout has stopped a running job. Its lease lasts until its consumer has confirmed that.
+    /// `is_repeated` if the consumer was told before, so that only the outcome changes.
+    LeaseStopped { place: Place, consumer: ConsumerId, tag: Tag, message: Arc<Message>, stop: Stop, is_repeated: bool },
+    /// A job that is about to end as cancelled is kept for a retry.
+    CancelledKept { place: Place, message: Arc<Message> },
+    /// A cancelled job is no longer kept. If it is `retried`, it is scheduled next.
+    CancelledLeft { message: Arc<Message>, retried: bool },
     /// A lease ended. What becomes of the message follows.
     LeaseEnded { place: Place, consumer: ConsumerId, tag: Tag, lease: Lease, message: Arc<Message>, cause: Ending },
     /// The consumer of an inbox or a queue attached or resumed.
@@ -331,6 +338,9 @@ impl Event {
             | Self::BackoffEnded { message, .. }
             | Self::LeaseExtended { message, .. }
             | Self::LeaseCancelled { message, .. }
+            | Self::LeaseStopped { message, .. }
+            | Self::CancelledKept { message, .. }
+            | Self::CancelledLeft { message, .. }
             | Self::LeaseEnded { message, .. } => Some(message),
             Self::LastValue { message, .. } => message.as_ref(),
             Self::Receipt { tracked, .. } => Some(&tracked.message),
@@ -356,6 +366,8 @@ impl Event {
             | Self::Leased { place, .. }
             | Self::LeaseExtended { place, .. }
             | Self::LeaseCancelled { place, .. }
+            | Self::LeaseStopped { place, .. }
+            | Self::CancelledKept { place, .. }
             | Self::LeaseEnded { place, .. }
             | Self::Attached { place, .. }
             | Self::Disconnected { place, .. }

@@ -134,7 +134,8 @@ impl Model {
         let attempts = copies().filter(|_| of.role == Role::Queue).flat_map(|stored| &stored.attempts);
         let jobs = attempts.map(|it| it.bytes()).chain(self.nodes_in(id).map(Node::cost)).sum::<u64>()
             + of.queue.amqp.as_ref().map_or(0, |it| it.argument_bytes())
-            + of.queue.detail_bytes();
+            + of.queue.detail_bytes()
+            + self.cancelled_bytes(id);
         let tiered: u64 = of.tiered().map(|(_, stored)| stored.message.cost()).sum();
         let messages = self.used(id).bytes - tiered + tiered / limits::TIERED_COST_DIVISOR;
         limits::DESTINATION_COST_BYTES + messages + of.retained_bytes() + of.queue.result_bytes() + errors + jobs

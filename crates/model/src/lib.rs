@@ -29,6 +29,7 @@
 //!   them by example.
 //! - **What a server measures or buffers**: rates, histories, the window of presence events, and the size of a page in
 //!   bytes. See [`normalize`].
+//! - **Standstills**, which depend on what one server has observed. `crates/state/tests` covers them by example.
 //! - **The cursor of a search.** [`Model::search`] has the jobs of all its pages.
 
 mod answers;

@@ -9,11 +9,13 @@ use restante_proto::messaging::internal::is_reply_name;
 use restante_proto::messaging::mqtt_topic::address_of;
 use restante_proto::messaging::session::{SessionChange, Source, is_assigned_name, is_private_name};
 use restante_proto::messaging::sharing::{AckAndSend, Address, Delivered, Target, WhenFull};
+use restante_proto::monitoring::explanation::WhySubject;
 use restante_proto::monitoring::history::Subject;
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::request::command::{Command, REPLY_TO, RESPONSE_TOPIC, decode_content};
 use restante_proto::request::operation::Operation;
 use restante_proto::request::query::Query;
+use restante_proto::routing::dry_run::{DryRunRequest, DryRunSource};
 use restante_proto::routing::headers::{BASE64, COPY_KEY, EXCHANGE, Envelope, ROUTING_KEY, USER_ID};
 use restante_proto::routing::{
     Arguments, BindingTarget, ConnectionId, RoutingChange, RoutingQuery, Value, is_reply_queue,
@@ -40,7 +42,7 @@ pub enum Need {
     /// Cancelling jobs of this queue needs the `manage` permission. From feature level 4, `send` is enough for the
     /// caller's own jobs.
     Cancel(Name),
-    /// Any permission on a queue or an exchange.
+    /// Any permission on a queue, a topic or an exchange.
     Any(Kind, Name),
     /// `send` or `publish` on anything.
     AnyDestination,
@@ -93,6 +95,22 @@ pub(crate) fn on_address(action: Action, address: &Address) -> Need {
         Address::Queue(name) => on(action, Queue, name),
         Address::Topic(name) => on(if action == Consume { Subscribe } else { action }, Topic, name),
         Address::Broadcast => Need::OnAll(action, Client),
+    }
+}
+
+/// Any permission on the topic or the exchange. The default exchange needs one on each queue that the keys name.
+fn dry_run(request: &DryRunRequest) -> Vec<Need> {
+    match &request.source {
+        DryRunSource::Topic(topic) => vec![Need::Any(Topic, topic.clone())],
+        DryRunSource::Exchange(name) if !name.is_empty() => {
+            Vec::from_iter(Name::new(name).map(|name| Need::Any(Exchange, name)))
+        }
+        DryRunSource::Exchange(_) => {
+            let head = request.head();
+            let envelope = Envelope::of(&head);
+            let queues = envelope.keys().filter_map(|key| Name::new(key).ok());
+            queues.filter(|queue| !is_reply_queue(queue)).map(|queue| Need::Any(Queue, queue)).collect()
+        }
     }
 }
 
@@ -285,6 +303,9 @@ pub fn operation(operation: &Operation) -> Vec<Need> {
         Operation::DeleteQueue { queue } | Operation::DeleteMessage { queue, .. } | Operation::RunNow { queue, .. } => {
             vec![on(Manage, Queue, queue)]
         }
+        Operation::PauseJobs { queue, .. }
+        | Operation::MuteProblem { queue, .. }
+        | Operation::DisconnectConsumer { queue, .. } => vec![on(Manage, Queue, queue)],
         // The rules check the permission on the dead-letter queue.
         Operation::ChangeJobs(change) => vec![on(Manage, Queue, &change.queue)],
         Operation::PauseQueue { queue, .. } => vec![on(Consume, Queue, queue)],
@@ -417,6 +438,10 @@ pub fn query(query: &Query) -> Vec<Need> {
         Query::Releases { .. } | Query::Schedules { .. } | Query::Schedule(_) => vec![],
         Query::Job { queue, .. } => vec![Need::Jobs(queue.clone())],
         Query::JobDetails(job) | Query::Dependencies { job, .. } => vec![Need::Jobs(job.queue.clone())],
+        Query::Why(WhySubject::Job(job)) => vec![Need::Jobs(job.queue.clone())],
+        Query::Why(WhySubject::Queue(queue)) => vec![on(Monitor, Queue, queue)],
+        Query::Why(WhySubject::Inbox(client)) => vec![on(Monitor, Client, client)],
+        Query::Workers { .. } => vec![],
         Query::Jobs(search) => vec![on(Consume, Queue, &search.queue)],
         Query::LastValue(topic) | Query::LastWithKey { topic, .. } => vec![on(Subscribe, Topic, topic)],
         Query::NamespaceStatus | Query::Presence { .. } | Query::Overview(_) => vec![],
@@ -438,6 +463,7 @@ pub fn query(query: &Query) -> Vec<Need> {
             RoutingQuery::Queue(name) if is_reply_queue(name) => vec![],
             RoutingQuery::Queue(name) => vec![Need::Any(Queue, name.clone())],
             RoutingQuery::IsBound(binding) => bind(&binding.source, &binding.target),
+            RoutingQuery::DryRun(request) => dry_run(request),
             RoutingQuery::Exchanges { .. } | RoutingQuery::Bindings { .. } | RoutingQuery::Connections { .. } => vec![],
         },
         Query::Usage(_) => vec![],

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use restante_model::differential::{check, check_routing};
-use restante_model::{Event, Occurrence, Removal, Response, Slot, WaitEnd, Work};
+use restante_model::{Event, Occurrence, Removal, Response, Slot, Stop, WaitEnd, Work};
 use restante_proto::job::dependencies::BadRelation;
 use restante_proto::queue::LeaseStatus;
 use restante_proto::request::operation::Outcome;
@@ -79,7 +79,8 @@ fn histories_reach_every_cause() {
         "replaced",
         "slot",
     ];
-    assert_eq!(features, BTreeSet::from_iter(all.into_iter().chain(of_jobs)));
+    let of_incidents = ["discarded", "paused", "requeued", "retried", "timed out"];
+    assert_eq!(features, BTreeSet::from_iter(all.into_iter().chain(of_jobs).chain(of_incidents)));
     assert_eq!(Vec::from_iter(waits), WaitEnd::ALL);
 }
 
@@ -117,6 +118,11 @@ fn feature(event: &Event) -> Option<&'static str> {
             BadRelation::NotOwner => "not owner",
             BadRelation::TooManyDependents => return None,
         },
+        Event::LeaseStopped { stop: Stop::Requeue, .. } => "requeued",
+        Event::LeaseStopped { stop: Stop::Timeout, .. } => "timed out",
+        Event::CancelledLeft { retried: true, .. } => "retried",
+        Event::CancelledLeft { retried: false, .. } => "discarded",
+        Event::Removed { stored, .. } if stored.slot == Slot::Paused => "paused",
         Event::Continued { .. } => "continuation",
         Event::Scheduled { delayed } if delayed.redriven.is_some() => "redrive waits",
         Event::Unscheduled { cause: Removal::Acked, .. } => "barrier",

@@ -60,6 +60,7 @@ pub use read::overdue::Overdue;
 pub use read::overview::{CursorSummary, Oldest, Summary};
 pub use read::scan::{Scan, ScanStep, ScanStop, UnlockedRead};
 pub use read::schedules::ScheduleStop;
+pub use read::standstills::{Standstill, StandstillPlace};
 pub use read::tiers::{TieredPage, TopicStorage};
 pub use read::views::{
     ConsumerKind, ConsumerView, Content, DueSchedule, PendingRun, ProducerView, QueueConsumerView, RegistrationView,

@@ -9,9 +9,12 @@ use bytes::{Bytes, BytesMut};
 use restante_proto::job::dependencies::{JobRef, JobTarget, Unique, UniqueMode, Wait};
 use restante_proto::job::schedule::{Schedule, Timing};
 use restante_proto::job::search::JobSearch;
+use restante_proto::limits::STANDSTILL_MS;
 use restante_proto::messaging::consumer::{Attach, ConsumerLink};
 use restante_proto::messaging::retention::{Retention, Start};
 use restante_proto::messaging::sharing::{Address, InboxSettings, Overflow, SendOptions, Target, WhenFull};
+use restante_proto::monitoring::explanation::WhySubject;
+use restante_proto::queue::controls::PauseTarget;
 use restante_proto::queue::{Nack, QueueSetting, RateLimit, Settlement};
 use restante_proto::request::command::Command;
 use restante_proto::request::operation::{MembershipChange, Operation};
@@ -21,7 +24,7 @@ use restante_proto::security::permission::Grants;
 use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::wire::peer::InitialSettings;
 use restante_proto::{Epoch, FeatureLevel, Id, Name, NamespaceId, Offset, Origin, Sequence, Tag, Time};
-use restante_state::{ApplyError, MemoryStore, StateMachine};
+use restante_state::{ApplyError, MemoryStore, Scan, StateMachine};
 
 type Records = BTreeMap<Vec<u8>, Bytes>;
 
@@ -288,7 +291,7 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
     [earlier, job_commands(request_id + 32, producer, next)].concat()
 }
 
-/// Returns commands that create the records of tasks, relations and limited groups. The first one has the id `first`.
+/// Returns commands that create the records of tasks, relations, limited groups and cancelled jobs. The first one has the id `first`.
 fn job_commands(request_id: u128, producer: Id, first: Id) -> Vec<(Command<'static>, &'static [u8])> {
     const CONTENT: &[u8] = b"\x02\x04task\x01t\x0dmessage-group\x01garguments";
     let queue = Name::new("r").expect("a name");
@@ -302,6 +305,7 @@ fn job_commands(request_id: u128, producer: Id, first: Id) -> Vec<(Command<'stat
         (Command::SendWithOptions { producer, sequence, confirmed, to, options }, CONTENT)
     };
     let settings = vec![QueueSetting::ResultTtlMs(Some(5000)), QueueSetting::GroupConcurrencyLimit(Some(2))];
+    let pause = Operation::PauseJobs { queue: queue.clone(), target: PauseTarget::Group("h".into()), paused: true };
     let max_messages = 2;
     let max_bytes = 999;
     let lease_ms = None;
@@ -331,17 +335,25 @@ fn job_commands(request_id: u128, producer: Id, first: Id) -> Vec<(Command<'stat
         send(25, None, None, Some(id(1))),
         send(26, None, None, Some(id(1))),
         send(27, Some(Unique { key: 1, mode: UniqueMode::UntilEnded }), None, None),
+        send(28, None, None, None),
+        (Operation::CancelJob { queue: queue.clone(), job: id(9) }.command(request_id + 2), b""),
+        (pause.command(request_id + 3), b""),
     ]
 }
 
-/// Searches a queue, and describes each job that is found.
+/// Searches and explains a queue, and describes each job that is found.
 fn read_jobs(state: &StateMachine, queue: Name) {
     let ask = |query| state.answer(&Grants::unrestricted(NamespaceId::DEFAULT), &query, state.time(), 1 << 20).ok();
     ask(Query::Tasks(queue.clone()));
+    ask(Query::Why(WhySubject::Queue(queue.clone())));
+    ask(Query::Workers { after: None, limit: 20 });
+    let later = Time(state.time().0 + 2 * STANDSTILL_MS);
+    let _ = state.finish(Scan::standstills(&Grants::unrestricted(NamespaceId::DEFAULT), later, drop));
     let search = JobSearch { queue: queue.clone(), filter: Default::default(), from: None, limit: 20 };
     let Some((Answer::Jobs(page), _)) = ask(Query::Jobs(Box::new(search))) else { return };
     for job in page.jobs.iter().map(|job| JobRef { queue: queue.clone(), id: job.info.id }) {
         ask(Query::JobDetails(job.clone()));
+        ask(Query::Why(WhySubject::Job(job.clone())));
         ask(Query::Dependencies { job, from: 0, limit: 20, with_results: true });
     }
 }

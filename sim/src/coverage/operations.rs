@@ -1,8 +1,10 @@
 //! Every kind of call, and the results that it can have. A new operation does not compile until it is listed here.
 
+use restante_proto::job::search::JobAction;
 use restante_proto::limits::usage::UsageQuery;
 use restante_proto::messaging::session;
 use restante_proto::messaging::sharing::Recipients;
+use restante_proto::monitoring::explanation::WhySubject;
 use restante_proto::queue::Nack;
 use restante_proto::request::operation::Operation as Op;
 use restante_proto::request::query::Query as Q;
@@ -35,13 +37,13 @@ const FOR_OPERATOR: Impossible = (&[Succeeded], "clients name no real server; fa
 const UNANSWERED: Impossible = (&[Succeeded, Denied], "its client records only whether it is malformed");
 
 macro_rules! operations {
-    ($($pattern:pat => $name:literal $(, $impossible:ident)*;)*) => {
+    ($($pattern:pat $(if $guard:expr)? => $name:literal $(, $impossible:ident)*;)*) => {
         /// The name of each kind of call, and the results that it cannot have.
         pub(super) const OPERATIONS: &[(&str, &[Impossible])] = &[$(($name, &[$($impossible),*])),*];
 
         pub(super) fn name(action: &Action) -> &'static str {
             match action {
-                $($pattern => $name,)*
+                $($pattern $(if $guard)? => $name,)*
             }
         }
     };
@@ -108,8 +110,12 @@ operations! {
     Operate(Op::Redrive { .. }) => "redrive";
     Operate(Op::CancelJob { .. }) => "cancel job";
     Operate(Op::RunNow { .. }) => "run now";
+    Operate(Op::ChangeJobs(change)) if change.action == JobAction::Requeue => "requeue jobs";
     Operate(Op::ChangeJobs(_)) => "change jobs";
     Operate(Op::PauseQueue { .. }) => "pause queue";
+    Operate(Op::PauseJobs { .. }) => "pause jobs";
+    Operate(Op::MuteProblem { .. }) => "mute problem";
+    Operate(Op::DisconnectConsumer { .. }) => "disconnect consumer";
     Operate(Op::PutSchedule { .. }) => "put schedule";
     Operate(Op::PauseSchedule { .. }) => "pause schedule", FOR_OWNER;
     Operate(Op::RunSchedule { .. }) => "run schedule";
@@ -166,6 +172,10 @@ operations! {
     Query { query: Q::JobQueues(_), .. } => "query the queues of a job", FILTERED;
     Query { query: Q::Dependencies { .. }, .. } => "query dependencies";
     Query { query: Q::Tasks(_), .. } => "query tasks";
+    Query { query: Q::Why(WhySubject::Queue(_)), .. } => "explain a queue";
+    Query { query: Q::Why(WhySubject::Job(_)), .. } => "explain a job";
+    Query { query: Q::Why(WhySubject::Inbox(_)), .. } => "explain an inbox";
+    Query { query: Q::Workers { .. }, .. } => "query workers", FILTERED, INFALLIBLE;
     Query { query: Q::Schedules { .. }, .. } => "query schedules", FILTERED, INFALLIBLE;
     Query { query: Q::Schedule(_), .. } => "query schedule", FILTERED;
     Query { query: Q::Releases { .. }, .. } => "query releases", FILTERED, INFALLIBLE;

@@ -42,6 +42,9 @@ mix! {
     overlaps = 0, 0..=1;
     /// If 1, consumers also decline messages, retry them with limits of their own, and confirm stops on every protocol that can.
     deploys = 0, 0..=1;
+    /// If 1, clients also requeue jobs, retry cancelled ones, pause tasks and groups, mute problems, disconnect consumers, set job
+    /// timeouts and ask why messages wait.
+    incidents = 0, 0..=1;
     /// If 1, most MQTT sessions end with their connections and most publishes have QoS 0, so that many are relayed.
     relays = 0, 0..=1;
     /// If 1, roles also have denies, fallbacks, MQTT patterns, `${client_id}`, `keep sessions` and `silence denials`.

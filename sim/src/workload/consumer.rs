@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use restante_model::{Model, Role, Status};
+use restante_proto::job::search::JobAction;
 use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::messaging::sharing::Address;
 use restante_proto::queue::{LeaseStatus, Nack};
@@ -80,7 +81,15 @@ impl WorkloadConsumer {
             }
             Some(Source::Queue { queue, .. }) => model.find(namespace, Role::Queue, queue).is_some_and(|queue| {
                 let is_connected = |id| model.consumers[&id].attachment.server.is_some();
-                let holds = |status| matches!(status, Status::Leased(id, _) if is_own(id) && is_connected(id));
+                // Only a consumer that confirms stops settles every stopped lease. Another may have no credit until that ends.
+                let is_unconfirmed = |id, tag| {
+                    let consumer = &model.consumers[&id];
+                    !consumer.confirms_stops && consumer.leases[&tag].stop.is_some()
+                };
+                let held = Vec::from_iter(queue.messages.values().filter_map(|it| match it.status {
+                    Status::Leased(id, tag) if is_own(id) && is_connected(id) => Some((id, tag)),
+                    _ => None,
+                }));
                 // The other limits may last for as long as the leases of consumers that are gone, or as results.
                 let will_lease = || {
                     !queue.queue.settings.paused
@@ -98,8 +107,8 @@ impl WorkloadConsumer {
                 let is_standing_by = queue.queue.amqp.as_ref().is_some_and(|it| it.rules.single_active_consumer)
                     && model.subscribed(queue.id).first().is_some_and(|id| !is_own(*id));
                 let ready = queue.ready();
-                queue.messages.values().any(|it| holds(it.status))
-                    || (ready.iter().any(may_take) && will_lease() && !is_standing_by)
+                held.iter().any(|(id, tag)| !is_unconfirmed(*id, *tag))
+                    || (held.is_empty() && ready.iter().any(may_take) && will_lease() && !is_standing_by)
             }),
             Some(Source::Topic { topic, cursor, .. }) => model.find(namespace, Role::Topic, topic).is_some_and(|log| {
                 let committed = cursor.as_ref().and_then(|name| log.topic.cursors.get(name)).map(|it| it.position);
@@ -176,14 +185,16 @@ impl Task {
         if consumer.progress.lock().deliveries[0] == id && self.uses(Feature::AccessChanges, 0.25) {
             self.settle_while_revoked(&connection, action).await;
         }
-        // Random cancellations hardly ever meet a running job.
+        // Random cancellations and requeues hardly ever meet a running job.
         if let Some(Source::Queue { queue, .. }) = &consumer.source
-            && self.plan().mix.deploys > 0
             && self.is_in_faults()
-            && self.uses(Feature::Jobs, 0.15)
             && let Some(job) = delivery.metadata.pattern()["message"].as_u64().map(Id)
         {
-            self.call(&connection, Action::Operate(Operation::CancelJob { queue: queue.clone(), job })).await;
+            if self.plan().mix.deploys > 0 && self.uses(Feature::Jobs, 0.15) {
+                self.cancel_job(&connection, queue.clone(), job).await;
+            } else if self.plan().mix.incidents > 0 && self.rng.random_bool(0.1) {
+                self.change_job(&connection, queue.clone(), job, JobAction::Requeue).await;
+            }
         }
         // A task that returns a flow. The jobs of that flow compete with the others for the limits of their queues.
         if matches!(consumer.source, Some(Source::Queue { .. }))

@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use rand::RngExt as _;
 use restante_proto::job::dependencies::JobRef;
+use restante_proto::job::search::{JobAction, JobChange};
 use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::messaging::sharing::{Address, Recipients};
+use restante_proto::monitoring::explanation::WhySubject;
 use restante_proto::request::operation::Operation;
 use restante_proto::request::query::Query;
 use restante_proto::{Id, MessageId, Name};
@@ -184,7 +186,30 @@ impl Task {
         self.start_call(connection, Action::Query { query: Query::Job { queue: queue.clone(), id }, wait_ms });
         self.pause(300).await;
         if self.is_in_faults() && self.rng.random_bool(0.3) {
-            self.call(connection, Action::Operate(Operation::CancelJob { queue, job: id })).await;
+            self.cancel_job(connection, queue, id).await;
+        }
+    }
+
+    /// Cancels a job. In a plan with incidents, it often retries the job soon after, when that may still be stopping.
+    pub(super) async fn cancel_job(&mut self, connection: &Arc<Connection>, queue: Name, job: MessageId) {
+        self.call(connection, Action::Operate(Operation::CancelJob { queue: queue.clone(), job })).await;
+        if self.plan().mix.incidents > 0 && self.rng.random_bool(0.4) {
+            self.pause(100).await;
+            self.change_job(connection, queue, job, JobAction::Retry).await;
+        }
+    }
+
+    /// Applies `action` to one job, unless the faults have ended.
+    pub(super) async fn change_job(
+        &mut self,
+        connection: &Arc<Connection>,
+        queue: Name,
+        job: MessageId,
+        action: JobAction,
+    ) {
+        if self.is_in_faults() {
+            let change = JobChange { queue, action, jobs: vec![job], states: Vec::new(), as_of: None };
+            self.call(connection, Action::Operate(Operation::ChangeJobs(change.into()))).await;
         }
     }
 
@@ -273,7 +298,10 @@ fn query_after(action: &Action) -> Option<Query> {
             Operation::Register { .. } | Operation::Deregister { .. } => Query::Clients { after: None, limit: 100 },
             Operation::SetInbox { client, .. } | Operation::Purge(Address::Inbox(client)) => Query::Inbox(client),
             Operation::CreateQueue { queue, .. } | Operation::UpdateQueue { queue, .. } => Query::Queue(queue),
-            Operation::PauseQueue { queue, .. } => Query::Queue(queue),
+            Operation::PauseQueue { queue, .. } | Operation::MuteProblem { queue, .. } => Query::Queue(queue),
+            Operation::PauseJobs { queue, .. } | Operation::DisconnectConsumer { queue, .. } => {
+                Query::Why(WhySubject::Queue(queue))
+            }
             Operation::ChangeJobs(change) => {
                 Query::JobDetails(JobRef { id: *change.jobs.first()?, queue: change.queue })
             }

@@ -86,11 +86,30 @@ impl Task {
                 self.lift_quotas(&admin).await;
             } else if model.destinations.values().any(has_slow_rate) {
                 self.lift_queue_limits(has_slow_rate).await;
+            } else if let Some((namespace, remedy)) = self.incident_remedy(&model) {
+                self.administer(&namespace, remedy).await;
             } else if self.is_idle() && !self.client.connections.lock().iter().any(|it| has_work(it, &model)) {
                 return;
             }
             runtime::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// An operation that resumes a paused task or group, or removes a job timeout that no consumer may be able to meet. It comes with
+    /// the name of its namespace.
+    fn incident_remedy(&self, model: &Model) -> Option<(Name, Operation)> {
+        let round_trip_ms = self.plan().round_trip().as_millis() as u64;
+        model.destinations.values().filter(|it| it.role == Role::Queue).find_map(|it| {
+            let queue = || it.name.clone();
+            let remedy = match it.queue.pauses.iter().next() {
+                Some(target) => Operation::PauseJobs { queue: queue(), target: target.clone(), paused: false },
+                None if it.queue.settings.job_timeout_ms? < round_trip_ms => {
+                    Operation::UpdateQueue { queue: queue(), settings: vec![QueueSetting::JobTimeoutMs(None)] }
+                }
+                None => return None,
+            };
+            Some((model.namespaces.get(&it.namespace)?.name.clone(), remedy))
+        })
     }
 
     /// Whether a storage quota has recently had no room for the result of a job, and is still set.

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use restante_model::{Ending, Event, SessionEvent, Stored};
+use restante_model::{Ending, Event, SessionEvent, Stop, Stored};
+use restante_proto::queue::controls::PauseTarget;
 use restante_proto::queue::{QueueSettings, RateLimit};
-use restante_proto::{Offset, Sequence};
+use restante_proto::{Name, Offset, Sequence};
 use restante_sim::checkers::check;
 use restante_sim::history::Applied;
 
@@ -84,6 +85,37 @@ fn leases_are_exclusive_ordered_limited_and_last_for_their_duration() {
                 if let Event::LeaseEnded { cause, .. } = event {
                     *cause = Ending::Expired;
                 }
+            }
+        }),
+    ];
+    rejects(plan, corruptions);
+}
+
+#[test]
+fn stopped_jobs_keep_their_leases_and_paused_jobs_get_none() {
+    let plan = "servers a\ntick 5ms\nduration 4s\noperations 200\nprotocols library\nfeatures queues\nincidents 1\n";
+    let corruptions: &[Corruption] = &[
+        ("a stopped job lost its lease", |entry| {
+            for step in &mut entry.steps {
+                let ends = Vec::from_iter(step.events.iter().filter_map(|event| {
+                    let Event::LeaseStopped { place, consumer, tag, message, .. } = event.clone() else { return None };
+                    let lease = *entry.state.consumers.get(&consumer)?.leases.get(&tag)?;
+                    Some(Event::LeaseEnded { place, consumer, tag, lease, message, cause: Ending::Returned })
+                }));
+                step.events.extend(ends);
+            }
+        }),
+        ("a job timed out before", |entry| {
+            for event in events(entry) {
+                if let Event::LeaseStopped { stop, .. } = event {
+                    *stop = Stop::Timeout;
+                }
+            }
+        }),
+        ("a paused job was leased", |entry| {
+            change_settings(entry, |it| it.default_task = Name::new("mail").ok());
+            for id in entry.state.destinations.keys_where(|_| true) {
+                entry.state.destinations[&id].queue.pauses.extend(Name::new("mail").map(PauseTarget::Task));
             }
         }),
     ];

@@ -1,6 +1,7 @@
 //! `restante job`: finds, follows and changes jobs, by id or by filter.
 
 mod bulk;
+mod dependents;
 mod id;
 mod named;
 mod relations;
@@ -13,7 +14,9 @@ use clap::{Args, Subcommand};
 use restante_client::{Client, JobAction};
 use restante_proto::Name;
 
+pub use self::dependents::Dependents;
 use self::id::IdArgs;
+pub use self::id::JobId;
 pub use self::named::{NamedJob, WaitArgs};
 pub use self::relations::RelationArgs;
 use self::search::FilterArgs;
@@ -23,7 +26,7 @@ use crate::common::failure::{Exit, Failure};
 use crate::common::output::Output;
 use crate::common::values;
 
-/// List, show, retry or cancel jobs, and get their results.
+/// List, show, retry, requeue or cancel jobs, and get their results.
 ///
 /// A job is one message in a queue, such as one call of a task. It is named by the id that its sender got. A queue remembers
 /// how a job has ended, and its result, only if it has --keep-results. Otherwise an ended job is `forgotten`, unless it is in
@@ -35,6 +38,7 @@ Examples:
   restante job list --text alice@example.com           search the arguments
   restante job show 1245184
   restante job retry --task send_receipt --state dead  count the jobs, ask, and retry them
+  restante job requeue 1245184                         stop a job that hangs, and run it again
   restante job cancel 1245184
   restante job result 1245184 --wait > report.pdf
   restante job stats
@@ -66,11 +70,19 @@ enum Command {
     },
     /// Show a job's state, task, arguments, attempts, dependencies and result
     Show(Target),
-    /// Give dead letters new attempts, and end the backoff of retrying jobs
+    /// Give dead letters new attempts, end the backoff of retrying jobs, and bring back cancelled jobs
+    ///
+    /// A cancelled job comes back with its cancelled dependents, for as long as its queue keeps it; see --keep-cancelled of
+    /// `restante queue set`. A filter matches cancelled jobs only with --state cancelled.
     Retry(Change),
-    /// Cancel jobs that have not ended. The worker of a running job is told to stop it
+    /// End the attempts of running jobs, and keep the jobs
+    ///
+    /// The worker is told to stop the job, which is ready again once the worker has confirmed that, or its lease has ended. This
+    /// counts no failed attempt, and the jobs that depend on it go on waiting.
+    Requeue(Change),
+    /// Cancel jobs that have not ended, and the jobs that depend on them. The worker of a running job is told to stop it
     Cancel(Change),
-    /// Remove dead letters, and jobs that are neither running nor ended, without a record. Their dependents fail
+    /// Remove dead letters, cancelled jobs, and jobs that are neither running nor ended, without a record. Their dependents fail
     Delete(Change),
     /// End the wait of jobs that are delayed or retrying
     RunNow(Change),
@@ -142,7 +154,11 @@ impl Command {
     fn check(&self) -> Result<(), Failure> {
         match self {
             Self::List { filter, .. } => filter.conditions().map(drop),
-            Self::Retry(change) | Self::Cancel(change) | Self::Delete(change) | Self::RunNow(change) => change.check(),
+            Self::Retry(change)
+            | Self::Requeue(change)
+            | Self::Cancel(change)
+            | Self::Delete(change)
+            | Self::RunNow(change) => change.check(),
             Self::Show(target)
             | Self::Wait { target, .. }
             | Self::Result { target, .. }
@@ -157,6 +173,7 @@ impl Command {
             Self::List { count, output, filter, .. } => search::list(client, filter, *count, *output).await,
             Self::Show(target) => target.id.find(client).await?.show(target.output).await,
             Self::Retry(change) => change.execute(client, JobAction::Retry).await,
+            Self::Requeue(change) => change.execute(client, JobAction::Requeue).await,
             Self::Cancel(change) => change.execute(client, JobAction::Cancel).await,
             Self::Delete(change) => change.execute(client, JobAction::Delete).await,
             Self::RunNow(change) => change.execute(client, JobAction::RunNow).await,

@@ -4,7 +4,10 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use clap::Args;
-use restante_client::{Client, Error, ErrorCode, JobAction, JobDetails, JobHandle, JobInfo, JobState};
+use restante_client::explanation::Cause;
+use restante_client::{
+    Changed, Client, Error, ErrorCode, JobAction, JobDetails, JobHandle, JobInfo, JobState, RetryObstacle,
+};
 use restante_http::json;
 use restante_proto::{MessageId, Name, limits};
 use serde_json::json;
@@ -12,11 +15,13 @@ use serde_json::json;
 use super::view;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::interrupt::Interrupt;
-use crate::common::output::{self, Output, counted, human_duration, payload_text, printable};
+use crate::common::output::{self, Output, counted, human_duration, joined, payload_text, print_stderr, printable};
 use crate::common::values;
 
 /// Number of dependencies that `job show` lists.
 const DEPENDENCIES_SHOWN_MAX: u32 = 10;
+/// The outcome of a change of one job.
+const ONE_CHANGED: Changed = Changed { changed: 1, skipped: 0 };
 
 /// Whether, and for how long, to wait for a job's result.
 #[derive(Debug, Clone, Copy, Default, Args)]
@@ -85,40 +90,126 @@ impl NamedJob {
     }
 
     pub(super) async fn change(&self, action: JobAction, output: Output) -> Result<(), Failure> {
-        let name = self.name();
-        let id = self.handle.id();
-        let (verb, past) = view::verbs(action);
         match action {
-            JobAction::Cancel => {
-                self.handle.cancel().await.context(self.cannot(verb))?;
-                output.print(&json!({ "action": past, "queue": self.queue, "id": id }), |_| format!("{past} {name}"))
-            }
+            JobAction::Cancel => self.cancel(output).await,
+            JobAction::Retry => self.retry(output).await,
+            JobAction::Requeue => self.requeue(output).await,
+            JobAction::Delete => self.delete(output).await,
             JobAction::RunNow => {
                 let was_waiting = self.handle.run_now().await.context(self.cannot("run"))?;
                 output.print(&json::Readied { readied: was_waiting.into() }, |_| match was_waiting {
-                    true => format!("{name} no longer waits for its time"),
-                    false => format!("{name} is neither delayed nor retrying; nothing was changed"),
+                    true => format!("{} no longer waits for its time", self.name()),
+                    false => format!("{} is neither delayed nor retrying; nothing was changed", self.name()),
                 })
             }
-            JobAction::Retry | JobAction::Delete => {
-                let done = self.handle.queue().change_jobs(action, &[id]).await.context(self.cannot(verb))?;
-                if done.changed > 0 {
-                    return view::print_changed(done, output, format!("{past} {name}"));
-                }
-                let JobDetails { info: JobInfo { state, attempts, error, .. }, wait, .. } =
-                    self.handle.details().await.context(self.cannot(verb))?;
-                let failure = Failure::new(Exit::Rejected, format!("{}; its state is {state}", self.cannot(verb)));
-                let gone = "The dead-letter queue may no longer have it";
-                Err(failure.hint(match (state, action) {
-                    (JobState::DeadLettered, JobAction::Retry) if attempts == 0 && wait.is_some() => {
-                        format!("It has never run: {}. Send it again.", printable(&error.unwrap_or_default()))
-                    }
-                    (JobState::DeadLettered, JobAction::Retry) => format!("{gone}.\n{}", view::WHY_NOT_RETRIED),
-                    (JobState::DeadLettered, _) => format!("{gone}, or a consumer there holds it."),
-                    _ => view::applicable_states(action),
-                }))
-            }
         }
+    }
+
+    /// The details that a report of a change can do without. An old server has none, and the user may lack the permission.
+    async fn optional_details(&self) -> Option<JobDetails> {
+        self.handle.details().await.ok()
+    }
+
+    /// The job's name, and the number of dependents that are changed with it.
+    fn name_with(&self, dependents: u32) -> String {
+        let bound = if dependents >= limits::DEPENDENTS_COUNTED_MAX { "at least " } else { "" };
+        match dependents {
+            0 => self.name(),
+            _ => format!("{} and {bound}{}", self.name(), counted(dependents.into(), "dependent job")),
+        }
+    }
+
+    async fn cancel(&self, output: Output) -> Result<(), Failure> {
+        let id = self.handle.id();
+        let before = self.optional_details().await.filter(|job| job.info.state != JobState::Cancelled);
+        let affected = before.map_or(0, |job| job.affected);
+        self.handle.cancel().await.context(self.cannot("cancel"))?;
+        let after = self.optional_details().await;
+        let retry_until = after.as_ref().and_then(|job| job.retry_until).map(|until| until.to_string());
+        let done = json!({ "action": "cancelled", "queue": self.queue, "id": id, "affected": affected, "retry_until": retry_until });
+        output.print(&done, |_| format!("cancelled {}", self.name_with(affected)))?;
+        match (retry_until, after) {
+            _ if output.json => {}
+            (Some(until), _) => print_stderr(&format!("note: `restante job retry {id}` undoes this until {until}")),
+            (None, Some(job)) if job.cause == Some(Cause::Stopping) => {
+                print_stderr(&format!(
+                    "note: its worker was told to stop it; `restante job retry {id}` undoes the cancel"
+                ));
+            }
+            (None, Some(_)) => print_stderr("note: this cannot be undone, because the queue does not keep the job"),
+            (None, None) => {}
+        }
+        Ok(())
+    }
+
+    async fn retry(&self, output: Output) -> Result<(), Failure> {
+        let cancelled = self.optional_details().await.filter(|job| job.info.state == JobState::Cancelled);
+        let obstacle = match self.handle.retry_checked().await {
+            Ok(()) => {
+                let name = self.name_with(cancelled.map_or(0, |job| job.affected));
+                return view::print_changed(ONE_CHANGED, output, format!("retried {name}"));
+            }
+            Err(Error::NotRetried { obstacle, .. }) => obstacle,
+            Err(error) => return Err(error).context(self.cannot("retry")),
+        };
+        let queue = &self.queue;
+        let failure = Failure::new(Exit::Rejected, format!("{}: {obstacle}", self.cannot("retry")));
+        Err(match obstacle {
+            RetryObstacle::Running => failure.hint(format!("Run `restante job requeue {queue} {}`.", self.handle.id())),
+            RetryObstacle::Dependency(Some(job)) => {
+                failure.hint(format!("Run `restante job retry {} {}`.", job.queue, job.id))
+            }
+            RetryObstacle::NotKept => {
+                failure.hint("A queue keeps a cancelled job for the time of its --keep-cancelled, if it has room.")
+            }
+            _ => failure,
+        })
+    }
+
+    async fn requeue(&self, output: Output) -> Result<(), Failure> {
+        if self.handle.requeue().await.context(self.cannot("requeue"))? {
+            let text = format!(
+                "requeued {}; it runs again once its worker has stopped it, or its lease has ended",
+                self.name()
+            );
+            return view::print_changed(ONE_CHANGED, output, text);
+        }
+        let job = self.handle.details().await.context(self.cannot("requeue"))?;
+        let state = job.info.state;
+        let id = self.handle.id();
+        let failure = Failure::new(Exit::Rejected, format!("{}; its state is {state}", self.cannot("requeue")));
+        Err(failure.hint(match state {
+            _ if job.cause == Some(Cause::Stopping) => {
+                format!("Its worker was already told to stop it; see `restante why {id}`.")
+            }
+            _ if JobAction::Retry.applies_to(state) => {
+                format!("It is not running. To run it again, use `restante job retry {id}`.")
+            }
+            _ if state.has_ended() => view::applicable_states(JobAction::Requeue),
+            _ => format!("It is not running; `restante why {id}` says what it waits for."),
+        }))
+    }
+
+    async fn delete(&self, output: Output) -> Result<(), Failure> {
+        let before =
+            self.optional_details().await.filter(|job| job.affected > 0 && job.info.state != JobState::Cancelled);
+        if self.handle.delete().await.context(self.cannot("delete"))? {
+            view::print_changed(ONE_CHANGED, output, format!("deleted {}", self.name()))?;
+            if let Some(job) = before {
+                let dependents = Vec::from_iter(job.dependents.iter().map(|job| format!("{}:{}", job.queue, job.id)));
+                print_stderr(&format!("note: the jobs that depend on it fail: {}", joined(&dependents)));
+            }
+            return Ok(());
+        }
+        let state = self.handle.info().await.context(self.cannot("delete"))?.state;
+        let failure = Failure::new(Exit::Rejected, format!("{}; its state is {state}", self.cannot("delete")));
+        Err(failure.hint(match state {
+            JobState::DeadLettered => {
+                "The dead-letter queue may no longer have it, or a consumer there holds it.".to_owned()
+            }
+            JobState::Cancelled => "Its queue no longer keeps it, or its worker is still stopping it.".to_owned(),
+            _ => view::applicable_states(JobAction::Delete),
+        }))
     }
 
     /// Waits until the job has ended, and prints how. Fails unless it was acked.

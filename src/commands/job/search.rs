@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use futures::{StreamExt as _, stream};
-use restante_client::{Client, Error, ErrorCode, JobFilter, JobState, Queue};
+use restante_client::explanation::WaitReason;
+use restante_client::{Client, Error, ErrorCode, JobFilter, JobState, Queue, unique_key_hash};
 use restante_http::json;
 use restante_proto::{Name, Timestamp, limits};
 use serde::Serialize;
@@ -31,6 +32,24 @@ pub struct FilterArgs {
     /// One of these states, separated by commas. `dead`, `running` and `succeeded` work too
     #[arg(long = "state", value_name = "STATE", value_delimiter = ',', value_parser = state())]
     states: Vec<JobState>,
+    /// The reason for which it waits; see `restante why --help`
+    #[arg(long, value_name = "REASON", value_parser = reason())]
+    reason: Option<WaitReason>,
+    /// Its group. Like the keys and the priority, this is not known once a job is acked
+    #[arg(long, value_name = "GROUP")]
+    group: Option<String>,
+    /// Its ordering key
+    #[arg(long, value_name = "KEY")]
+    key: Option<String>,
+    /// The unique or debounce key that it holds or waits for
+    #[arg(long, value_name = "KEY")]
+    unique_key: Option<String>,
+    /// The hash of that key, as `restante job show` prints it. Use this if the key is scoped or derived from arguments
+    #[arg(long, value_name = "HASH", value_parser = hash, conflicts_with = "unique_key")]
+    unique_hash: Option<u128>,
+    /// Its priority: 0 to 3
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(..=i64::from(limits::PRIORITY_MAX)))]
+    priority: Option<u8>,
     /// Text in its last error, in any case, or an error as `restante job list --summary` shows it
     #[arg(long, value_name = "TEXT")]
     error: Option<String>,
@@ -60,6 +79,14 @@ fn state() -> impl TypedValueParser<Value = JobState> {
     })
 }
 
+fn reason() -> impl TypedValueParser<Value = WaitReason> {
+    PossibleValuesParser::new(WaitReason::ALL.map(WaitReason::name)).try_map(|name| name.parse::<WaitReason>())
+}
+
+fn hash(text: &str) -> Result<u128, &'static str> {
+    u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32).ok_or("expected 32 hexadecimal digits")
+}
+
 impl FilterArgs {
     pub fn is_given(&self) -> bool {
         *self != Self::default()
@@ -67,10 +94,19 @@ impl FilterArgs {
 
     /// The conditions other than the queue.
     pub fn conditions(&self) -> Result<JobFilter, Failure> {
-        let task = self.task.clone();
-        let error = self.error.clone();
-        let text = self.text.clone();
-        let filter = JobFilter { states: self.states.clone(), task, since: self.since, until: self.until, error, text };
+        let filter = JobFilter {
+            states: self.states.clone(),
+            task: self.task.clone(),
+            since: self.since,
+            until: self.until,
+            error: self.error.clone(),
+            text: self.text.clone(),
+            group: self.group.clone(),
+            key: self.key.clone(),
+            unique_key: self.unique_key.as_ref().map(unique_key_hash).or(self.unique_hash),
+            priority: self.priority,
+            reason: self.reason,
+        };
         filter.check().map_err(|error| Failure::new(Exit::Usage, error.to_string()))?;
         Ok(filter)
     }

@@ -2,13 +2,16 @@
 
 use std::cmp::Reverse;
 
+use restante_client::explanation::Cause;
 use restante_client::{
     Attempt, AttemptCounts, Changed, Dependency, JobAction, JobCount, JobCounts, JobDetails, JobState, OnFailure,
     TaskStats, WaitProgress,
 };
 use restante_proto::Name;
 use restante_proto::job::search::start_of;
+use serde::Deserialize;
 use serde_json::json;
+use serde_json::value::RawValue;
 
 use crate::common::failure::Failure;
 use crate::common::output::{self, Output, grouped, human_size, joined, payload_text, printable};
@@ -18,7 +21,8 @@ use crate::common::table::{LongTable, render};
 
 pub const NO_JOBS: &str = "no matching jobs\n";
 pub const WHY_NOT_RETRIED: &str = "A job is not retried if its queue is full, if it has failed for its dependencies, if a consumer of \
-                                   the dead-letter queue holds it, or if its state has just changed.";
+                                   the dead-letter queue holds it, or if its state has just changed. For one job, \
+                                   `restante job retry ID` says why.";
 /// The width of arguments, results and errors in a list, in characters.
 const CELL_WIDTH: usize = 48;
 /// The part of a payload that the text of `job show` has, in bytes.
@@ -28,6 +32,7 @@ const SHOWN_ARGUMENTS_BYTES: usize = 4 << 10;
 pub fn verbs(action: JobAction) -> (&'static str, &'static str) {
     match action {
         JobAction::Retry => ("retry", "retried"),
+        JobAction::Requeue => ("requeue", "requeued"),
         JobAction::Cancel => ("cancel", "cancelled"),
         JobAction::Delete => ("delete", "deleted"),
         JobAction::RunNow => ("end the wait of", "ended the wait of"),
@@ -35,7 +40,13 @@ pub fn verbs(action: JobAction) -> (&'static str, &'static str) {
 }
 
 pub fn applicable_states(action: JobAction) -> String {
-    format!("This command changes jobs in the states {}.", joined(action.states()))
+    let kept = Some(JobState::Cancelled).filter(|state| action.applies_to(*state));
+    let states = Vec::from_iter(action.states().iter().copied().chain(kept));
+    format!(
+        "This command changes jobs in the {} {}.",
+        if states.len() == 1 { "state" } else { "states" },
+        joined(&states)
+    )
 }
 
 pub fn print_changed(Changed { changed, skipped }: Changed, output: Output, text: String) -> Result<(), Failure> {
@@ -57,18 +68,43 @@ fn first_line(error: &str) -> &str {
     error.lines().next().unwrap_or_default()
 }
 
-pub fn job_table() -> LongTable<7> {
-    LongTable::new(["ID", "QUEUE", "TASK", "STATE", "TIME", "ARGUMENTS", "LAST ERROR"].map(|title| (title, Left)))
+pub fn job_table() -> LongTable<12> {
+    let titles = [
+        "ID",
+        "QUEUE",
+        "TASK",
+        "STATE",
+        "REASON",
+        "PRIORITY",
+        "GROUP",
+        "KEY",
+        "UNIQUE HASH",
+        "TIME",
+        "ARGUMENTS",
+        "LAST ERROR",
+    ];
+    LongTable::new(titles.map(|title| (title, Left)))
 }
 
-pub fn job_row(queue: &Name, job: &JobDetails) -> [String; 7] {
+/// The cells from the reason to the unique key are empty if they do not apply, so that the table leaves out unused columns.
+pub fn job_row(queue: &Name, job: &JobDetails) -> [String; 12] {
+    let reason = match job.cause {
+        Some(Cause::Stopping) => "stopping",
+        cause => cause.and_then(Cause::reason).map_or("", |reason| reason.name()),
+    };
+    let label = |text: &Option<String>| text.as_ref().map_or(String::new(), |text| cell(text.as_bytes()));
     [
         job.info.id.to_string(),
         queue.to_string(),
         or_dash(job.task.as_ref()),
         job.info.state.to_string(),
+        reason.to_owned(),
+        job.priority.filter(|priority| *priority > 0).map_or(String::new(), |priority| priority.to_string()),
+        label(&job.group),
+        label(&job.key),
+        job.unique_key.map_or(String::new(), |hash| format!("{hash:032x}")),
         or_dash(output::timestamp(job.time().0)),
-        cell(&job.arguments),
+        cell(FlowStep::parse(job).map_or(&job.arguments, |step| step.own_arguments())),
         or_dash(job.info.error.as_deref().map(|error| cell(first_line(error).as_bytes()))),
     ]
 }
@@ -123,9 +159,18 @@ pub fn job(queue: &Name, job: &JobDetails) -> String {
     let info = &job.info;
     let dependents = Vec::from_iter(job.dependents.iter().map(|job| format!("{}:{}", job.queue, job.id)));
     let lines = [
-        Some(("state", info.state.to_string())),
+        Some(("state", state(job))),
+        job.cause.and_then(Cause::reason).map(|reason| ("reason", format!("{reason}; see `restante why {}`", info.id))),
+        job.retry_until.map(|until| ("retry", format!("possible until {until}"))),
         job.task.as_ref().map(|task| ("task", task.to_string())),
         (job.payload_bytes > 0).then(|| ("arguments", arguments(job))),
+        FlowStep::parse(job).and_then(|step| step.input_text()).map(|text| ("input", text)),
+        job.group.as_deref().map(|group| ("group", printable(group))),
+        job.key.as_deref().map(|key| ("key", printable(key))),
+        job.unique_key.map(|hash| ("unique hash", format!("{hash:032x}"))),
+        job.priority
+            .filter(|priority| *priority > 0 || !info.state.has_ended())
+            .map(|priority| ("priority", priority.to_string())),
         (info.state != JobState::Forgotten).then(|| ("failed attempts", grouped(info.attempts.into()))),
         job.sent_at.map(|at| ("sent", at.to_string())),
         info.due.map(|due| ("due", due.to_string())),
@@ -144,7 +189,50 @@ pub fn job(queue: &Name, job: &JobDetails) -> String {
     if job.history.is_empty() { text } else { format!("{text}\n{}", attempts(&job.history)) }
 }
 
+fn state(job: &JobDetails) -> String {
+    match job.cause {
+        Some(Cause::Stopping) => format!("{} (its worker was told to stop it)", job.info.state),
+        _ => job.info.state.to_string(),
+    }
+}
+
+/// The payload of a step in a flow: its own arguments, and where a further one comes from. See `docs/reference/tasks.md`.
+#[derive(Deserialize)]
+struct FlowStep<'a>(#[serde(borrow)] &'a RawValue, StepInput);
+
+#[derive(Deserialize)]
+#[serde(tag = "input", rename_all = "snake_case")]
+enum StepInput {
+    Result { into: String },
+    Results { into: String },
+    None {},
+}
+
+impl<'a> FlowStep<'a> {
+    fn parse(job: &'a JobDetails) -> Option<Self> {
+        let step: Self = serde_json::from_slice(&job.arguments).ok()?;
+        (job.task.is_some() && step.0.get().starts_with('{')).then_some(step)
+    }
+
+    fn own_arguments(&self) -> &'a [u8] {
+        self.0.get().as_bytes()
+    }
+
+    fn input_text(&self) -> Option<String> {
+        match &self.1 {
+            StepInput::Result { into } => Some(format!("{} is the result of the previous step", printable(into))),
+            StepInput::Results { into } => {
+                Some(format!("{} is the list of the previous steps' results", printable(into)))
+            }
+            StepInput::None {} => None,
+        }
+    }
+}
+
 fn arguments(job: &JobDetails) -> String {
+    if let Some(step) = FlowStep::parse(job).filter(|step| step.own_arguments().len() <= SHOWN_ARGUMENTS_BYTES) {
+        return payload_text(step.own_arguments());
+    }
     let size = human_size(job.payload_bytes.into());
     match start_of(&job.arguments, SHOWN_ARGUMENTS_BYTES) {
         [] => format!("({size}, not shown)"),
@@ -196,6 +284,22 @@ pub fn dependency_row(Dependency { id, queue, task, state, error, result, wait, 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn step_of_a_flow_shows_its_arguments_and_its_input_apart() {
+        let payload = br#"[{"order":87},{"input":"result","into":"total","follow":true}]"#;
+        let mut step = JobDetails::new(restante_client::JobInfo::new(restante_proto::Id(1), JobState::Waiting));
+        step.task = Name::new("charge").ok();
+        step.arguments = payload[..].into();
+        step.payload_bytes = payload.len() as u32;
+        let queue = Name::new("shop").unwrap();
+        let shown = job(&queue, &step);
+        assert!(
+            shown.contains(" {\"order\":87}\n") && shown.contains(" total is the result of the previous"),
+            "{shown}"
+        );
+        assert!(job_row(&queue, &step).contains(&r#"{"order":87}"#.to_owned()));
+    }
 
     #[test]
     fn cell_is_one_short_line_without_control_characters() {

@@ -1,13 +1,14 @@
 //! `restante queue`: manages work queues, and sends to them.
 
+mod controls;
 mod declared;
 mod settings;
 mod view;
 
-use std::time::Duration;
-
 use clap::{Args, Subcommand};
-use restante_client::{Client, Error, ErrorCode, Operation, Outcome, QueuePage, Recipients, Redriven};
+use restante_client::{
+    Client, Error, ErrorCode, JobAction, JobFilter, JobState, Operation, Outcome, QueuePage, Recipients, Redriven,
+};
 use restante_http::json;
 use restante_proto::messaging::retention::Bookmark;
 use restante_proto::request::query::QueueInfo;
@@ -15,13 +16,13 @@ use restante_proto::{Id, Name, Offset};
 use serde_json::json;
 
 use self::settings::SettingArgs;
-use crate::commands::job::{RelationArgs, WaitArgs};
+use crate::commands::job::{Dependents, RelationArgs, WaitArgs};
 use crate::commands::send::{MessageArgs, Sender};
 use crate::commands::topic;
-use crate::common::confirm::{Confirm, Loss};
+use crate::common::confirm::{Confirm, amounts};
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
-use crate::common::output::{self, Output, counted, human_duration};
+use crate::common::output::{self, Output, counted};
 use crate::common::settings::WhenFullPolicy;
 use crate::common::values;
 
@@ -40,16 +41,19 @@ Examples:
   restante queue subscribe jobs 'orders.>'       feed the queue from topics
   restante queue list
   restante queue pause jobs --for 5min
+  restante queue pause jobs --group acme         hold back the jobs of one customer
+  restante queue mute jobs no_consumer --for 8h
   restante queue redrive jobs.dlq                try all dead letters again; `restante job retry` can choose
   restante queue run-now jobs                    end the backoff of all jobs that wait for a retry
 
 States of a message:
   ready       can be leased now
   in flight   is leased to a consumer
-  blocked     waits for an earlier message with the same key, or for its group's concurrency limit
+  blocked     waits for an earlier message with the same key, for its group's limit, or for a paused task or group
   retrying    has failed or was postponed, and waits for its next delivery
   delayed     is not due yet; see `restante delayed list`
-  waiting     waits for the jobs that it depends on; `queue list` counts it as delayed")]
+  waiting     waits for the jobs that it depends on
+`restante why QUEUE` says what they wait for.")]
 pub struct Queue {
     #[command(subcommand)]
     command: Command,
@@ -105,23 +109,17 @@ enum Command {
         #[command(flatten)]
         confirm: Confirm,
     },
-    /// Remove a queue's messages, except for leased, delayed and waiting ones
+    /// Remove a queue's messages and cancelled jobs, except for leased, delayed and waiting ones
     Purge {
         #[command(flatten)]
         target: Target,
         #[command(flatten)]
         confirm: Confirm,
     },
-    /// Stop leasing a queue's messages. Sends and running jobs continue
-    Pause {
-        #[command(flatten)]
-        target: Target,
-        /// Continue after this long, at most a day, unless the queue is paused for longer already
-        #[arg(long = "for", value_name = "DURATION", value_parser = values::duration)]
-        duration: Option<Duration>,
-    },
-    /// Continue leasing a paused queue's messages
-    Resume(Target),
+    Pause(controls::Pause),
+    Resume(controls::Resume),
+    Mute(controls::Mute),
+    Unmute(controls::Unmute),
     /// Show a queue's messages with their state, attempts and errors, without leasing them
     Peek {
         #[command(flatten)]
@@ -248,36 +246,19 @@ impl Command {
                 target.output.print(&info, view::show_settings)
             }
             Self::Delete { target: target @ Target { queue, output }, confirm } => {
-                let loss = async {
-                    let stats = target.of(client).info().await.context(target.cannot("delete"))?.stats;
-                    Ok(Loss::exactly(stats.held() + stats.delayed))
-                };
-                confirm.dropping(format!("deleting queue {queue}"), loss).await?;
+                confirm.ask(format!("deleting queue {queue}"), target.deletion_effect(client)).await?;
                 let removed = target.of(client).delete().await.context(target.cannot("delete"))?;
                 output::print_removed(*output, removed, |messages| format!("deleted queue {queue} with {messages}"))
             }
             Self::Purge { target: target @ Target { queue, output }, confirm } => {
-                let loss = async {
-                    let stats = target.of(client).info().await.context(target.cannot("purge"))?.stats;
-                    Ok(Loss::exactly(stats.held() - stats.in_flight))
-                };
-                confirm.dropping(format!("purging queue {queue}"), loss).await?;
+                confirm.ask(format!("purging queue {queue}"), target.purge_effect(client)).await?;
                 let removed = target.of(client).purge().await.context(target.cannot("purge"))?;
                 output::print_removed(*output, removed, |messages| format!("purged {messages} from queue {queue}"))
             }
-            Self::Pause { target: target @ Target { queue, output }, duration: Some(duration) } => {
-                target.of(client).pause_for(*duration).await.context(target.cannot("pause"))?;
-                let done = json!({ "action": "paused", "queue": queue, "duration_ms": duration.as_millis() as u64 });
-                output.print(&done, |_| format!("paused queue {queue} for at least {}", human_duration(*duration)))
-            }
-            Self::Pause { target, duration: None } => {
-                target.of(client).pause().await.context(target.cannot("pause"))?;
-                target.print_action("paused")
-            }
-            Self::Resume(target) => {
-                target.of(client).resume().await.context(target.cannot("resume"))?;
-                target.print_action("resumed")
-            }
+            Self::Pause(pause) => pause.execute(client).await,
+            Self::Resume(resume) => resume.execute(client).await,
+            Self::Mute(mute) => mute.execute(client).await,
+            Self::Unmute(unmute) => unmute.execute(client).await,
             Self::Peek { target, count, after, queue_id } => {
                 let after = queue_id.zip(*after).map(|(id, offset)| Bookmark { log: Id(id), after: Offset(offset) });
                 target.peek(client, after, *count).await
@@ -365,6 +346,41 @@ impl Target {
 
     async fn info(&self, client: &Client) -> Result<QueueInfo, Failure> {
         self.of(client).info().await.context(self.cannot("read"))
+    }
+
+    /// What a deletion ends, or `None` if the queue has no message. The text follows "would".
+    async fn deletion_effect(&self, client: &Client) -> Result<Option<String>, Failure> {
+        let queue = self.of(client);
+        let info = queue.info().await.context(self.cannot("delete"))?;
+        let messages = info.stats.held() + info.stats.delayed;
+        if messages == 0 {
+            return Ok(None);
+        }
+        let subscriptions = queue.subscriptions().await.map_or(0, |all| all.len() as u64);
+        let dropped =
+            amounts(&[(messages, "message"), (info.cancelled_jobs, "cancelled job"), (info.results, "result")]);
+        let ended = amounts(&[(info.stats.consumers.into(), "consumer"), (subscriptions, "subscription")]);
+        let ended = if ended.is_empty() { ended } else { format!(", end {ended}") };
+        let mut dependents = Dependents::default();
+        dependents
+            .add(&queue, &JobFilter { states: JobAction::Cancel.states().to_vec(), ..JobFilter::default() })
+            .await;
+        Ok(Some(format!("drop {dropped}{ended}{}", dependents.clause("fail"))))
+    }
+
+    /// What a purge ends, or `None` if it removes no message. The text follows "would".
+    async fn purge_effect(&self, client: &Client) -> Result<Option<String>, Failure> {
+        let queue = self.of(client);
+        let info = queue.info().await.context(self.cannot("purge"))?;
+        let messages = info.stats.held() - info.stats.in_flight;
+        let dropped = amounts(&[(messages, "message"), (info.cancelled_jobs, "cancelled job")]);
+        if dropped.is_empty() {
+            return Ok(None);
+        }
+        let states = vec![JobState::Ready, JobState::Blocked, JobState::Retrying];
+        let mut dependents = Dependents::default();
+        dependents.add(&queue, &JobFilter { states, ..JobFilter::default() }).await;
+        Ok(Some(format!("drop {dropped}{}", dependents.clause("fail"))))
     }
 
     /// The queue, or `None` if it is not created yet.

@@ -1,6 +1,6 @@
 //! The output of `restante queue`.
 
-use restante_client::QueuedMessage;
+use restante_client::{Mute, QueuedMessage};
 use restante_http::json;
 use restante_proto::messaging::consumer::ConsumerLabel;
 use restante_proto::queue::QueueSettings;
@@ -25,8 +25,13 @@ pub fn show(queue: &QueueInfo, declared: Vec<(&'static str, String)>) -> String 
             _ => {}
         }
     }
-    let lines = [declared, settings, stats::lines(&queue.stats), job_lines(queue)].concat();
+    let lines = [declared, settings, stats::lines(&without_waiting(queue)), job_lines(queue)].concat();
     stats::describe(&format!("queue {}", title(queue)), &lines)
+}
+
+/// The statistics of a queue, in which `delayed` has only the jobs that wait for their time.
+fn without_waiting(queue: &QueueInfo) -> Stats {
+    Stats { delayed: queue.stats.delayed.saturating_sub(queue.waiting), ..queue.stats }
 }
 
 pub fn show_settings(queue: &QueueInfo) -> String {
@@ -39,6 +44,7 @@ fn title(queue: &QueueInfo) -> String {
         _ if queue.paused_for_ms.is_some() => {
             format!("{} (paused for {})", queue.name, stats::age(queue.paused_for_ms))
         }
+        None if !queue.pauses.is_empty() => format!("{} (partly paused)", queue.name),
         Some(limit) => format!("{} ({})", queue.name, stats::limited_text(limit)),
         None => queue.name.to_string(),
     }
@@ -52,8 +58,13 @@ fn job_lines(queue: &QueueInfo) -> Vec<(&'static str, String)> {
         QueueLimit::Results => "ready jobs wait until results expire; see --max-result-bytes and --keep-results",
     });
     let lines = [
-        (queue.waiting > 0)
-            .then(|| ("waiting", format!("{} of the delayed jobs, for dependencies", grouped(queue.waiting)))),
+        (queue.waiting > 0).then(|| ("waiting", format!("{}, for other jobs", grouped(queue.waiting)))),
+        (!queue.pauses.is_empty()).then(|| {
+            ("paused", format!("{}; that blocks {}", joined(&queue.pauses), counted(queue.paused_jobs, "job")))
+        }),
+        (!queue.mutes.is_empty()).then(|| ("muted", joined(&Vec::from_iter(queue.mutes.iter().map(mute_text))))),
+        (queue.cancelled_jobs > 0)
+            .then(|| ("cancelled", format!("{} kept for a retry", counted(queue.cancelled_jobs, "job")))),
         (queue.results > 0)
             .then(|| ("ended", format!("{} kept, {}", counted(queue.results, "job"), human_size(queue.result_bytes)))),
         (queue.dead_letters > 0).then(|| {
@@ -75,6 +86,10 @@ fn job_lines(queue: &QueueInfo) -> Vec<(&'static str, String)> {
     lines.into_iter().flatten().collect()
 }
 
+fn mute_text(Mute { problem, remaining_ms }: &Mute) -> String {
+    if remaining_ms.is_some() { format!("{problem} for {}", stats::age(*remaining_ms)) } else { problem.to_string() }
+}
+
 fn setting_lines(queue: &QueueInfo) -> Vec<(&'static str, String)> {
     let QueueSettings { lease_ms, grace_ms, ttl_ms, max_messages, max_bytes, overflow, .. } = queue.settings;
     let QueueSettings { rate_limit, concurrency_limit, result_ttl_ms, max_result_bytes, .. } = queue.settings;
@@ -90,11 +105,13 @@ fn setting_lines(queue: &QueueInfo) -> Vec<(&'static str, String)> {
     let declines = queue.settings.decline_timeout_ms.map(|it| format!("dead-lettered after {}", exact_duration(it)));
     let lines = [
         ("lease", format!("{}, grace period {}", exact_duration(lease_ms), exact_duration(grace_ms))),
+        ("job timeout", queue.settings.job_timeout_ms.map_or("none".to_owned(), exact_duration)),
         ("retries", settings::retry_text(&queue.settings.retry, &queue.dead_letter_queue)),
         ("TTL", ttl_ms.map_or("none".to_owned(), exact_duration)),
         ("limit", format!("{}, then {}", settings::limit_text(max_messages, max_bytes), overflow.name())),
         ("throttle", joined(&rate.into_iter().chain(concurrency).chain(per_group).collect::<Vec<_>>())),
         ("results", results.unwrap_or_else(|| "not kept".to_owned())),
+        ("cancels", format!("can be undone for {}", exact_duration(queue.settings.effective_cancelled_ttl_ms()))),
         ("senders", format!("{visible}{keys}")),
     ];
     let default_task = queue.settings.default_task.as_ref().map(|task| ("default task", task.to_string()));
@@ -106,7 +123,8 @@ pub fn list(queues: &[QueueInfo]) -> String {
         return "no queues; create one with `restante queue create NAME`\n".to_owned();
     }
     let row = |queue: &QueueInfo| {
-        let Stats { ready, in_flight, blocked, retrying, delayed, oldest_age_ms, consumers, rates, .. } = queue.stats;
+        let Stats { ready, in_flight, blocked, retrying, delayed, oldest_age_ms, consumers, rates, .. } =
+            without_waiting(queue);
         [
             title(queue),
             grouped(ready),
@@ -114,14 +132,26 @@ pub fn list(queues: &[QueueInfo]) -> String {
             grouped(blocked),
             grouped(retrying),
             grouped(delayed),
+            grouped(queue.waiting),
             stats::age(oldest_age_ms),
             grouped(consumers.into()),
             stats::per_second(rates.received_per_minute),
             stats::per_second(rates.acked_per_minute),
         ]
     };
-    let titles =
-        ["QUEUE", "READY", "IN FLIGHT", "BLOCKED", "RETRYING", "DELAYED", "OLDEST", "CONSUMERS", "IN/S", "ACKED/S"];
+    let titles = [
+        "QUEUE",
+        "READY",
+        "IN FLIGHT",
+        "BLOCKED",
+        "RETRYING",
+        "DELAYED",
+        "WAITING",
+        "OLDEST",
+        "CONSUMERS",
+        "IN/S",
+        "ACKED/S",
+    ];
     let columns = titles.map(|title| (title, if title == "QUEUE" { Align::Left } else { Align::Right }));
     render(columns, &queues.iter().map(row).collect::<Vec<_>>())
 }

@@ -13,13 +13,14 @@ pub mod reload;
 mod systemd;
 mod transport;
 
+use std::convert::Infallible;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use restante_broker::{ServerError, Settings};
+use restante_broker::{Broker, ServerError, Settings};
 use restante_proto::monitoring::cluster::VoterCount;
 use restante_proto::wire::peer::PeerRejection;
 use restante_proto::{FeatureLevel, Name, Quotas, limits};
@@ -225,6 +226,7 @@ impl Serve {
             never = reloader.run(&broker, hangup) => match never {},
             never = recorder.run(&broker, self.location.cluster.is_some()) => match never {},
             never = systemd::report(&broker) => match never {},
+            never = log_slow_start(&broker) => match never {},
         }
     }
 
@@ -420,6 +422,8 @@ fn to_failure(error: &ServerError) -> Failure {
 
 /// How long a failed server waits for the check of its path, which a failed disk may block.
 const LAST_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// A start that takes longer than this is logged.
+const SLOW_START: Duration = Duration::from_secs(3);
 
 /// File descriptors reserved for the WAL, the checkpoint and outgoing peer connections.
 const RESERVED_FILES: u64 = 256;
@@ -440,6 +444,19 @@ fn raise_open_file_limit(connections: usize, unauthenticated: usize) -> usize {
         );
     }
     connections.min(max_connections)
+}
+
+/// Logs at doubling intervals that the server has not started yet. Loading a large data directory logs nothing by itself.
+async fn log_slow_start(broker: &Broker) -> Infallible {
+    let started = restante_runtime::now();
+    let mut interval = SLOW_START;
+    loop {
+        restante_runtime::sleep(interval).await;
+        let (None, Err(reason)) = (broker.members(), broker.serving()) else { return std::future::pending().await };
+        let elapsed_s = restante_runtime::now().saturating_duration_since(started).as_secs();
+        tracing::info!(elapsed_s, "not serving yet: {reason}");
+        interval = interval.saturating_mul(2);
+    }
 }
 
 #[cfg(test)]

@@ -246,7 +246,7 @@ async fn list(connection: &Connection, output: Output) -> Result<(), Failure> {
         ("VOTER", Align::Left),
         ("ZONE", Align::Left),
         ("STATE", Align::Left),
-        ("CLIENTS", Align::Right),
+        ("CONNECTIONS", Align::Right),
         ("LAG", Align::Right),
     ];
     output.print(&json::Cluster::from(&view), |_| render(columns, &view.servers.iter().map(row).collect::<Vec<_>>()))

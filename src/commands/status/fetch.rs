@@ -32,10 +32,10 @@ pub enum View {
 }
 
 impl View {
-    /// The health, and the sentence that explains it.
+    /// The worse of the health of the servers and of the work, and the sentence that explains it.
     pub fn verdict(&self) -> (Health, &str) {
         match self {
-            Self::Cluster(view) => (view.health, &view.headline),
+            Self::Cluster(view) => (view.overall_health(), &view.headline),
             Self::Namespace(status) => (status.health, &status.headline),
         }
     }

@@ -16,26 +16,26 @@ use crate::common::failure::{Exit, Failure};
 use crate::common::output::{self, Output};
 
 pub use self::fetch::{View, Viewer, fetch_view};
-pub use self::text::{role, state};
+pub use self::text::{role, severity, state};
 
-/// Show the cluster's health, its servers, and each problem with what to do about it.
+/// Show the health of the servers and of the work, and each problem with what to do about it.
 ///
 /// One server asks the others, so one reachable address is enough, such as that of a load balancer. The cluster is
-/// healthy, degraded (something needs attention) or unavailable (no server accepts sends). The command exits with 4 if
+/// healthy, degraded (a server or some work needs attention) or unavailable (no server accepts sends). The command exits with 4 if
 /// it is unavailable. A user of another namespace than `default` sees only the problems of that namespace.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Columns:
-  CLIENTS   open sessions of the native protocol
-  LAG       log entries behind the leader
-  LEVEL     the highest feature level that the server supports, or its --max-feature-level
-  REPLICA   Raft id of the server's disk; changes when the disk is replaced
+  CONNECTIONS   open connections of the native protocol. A client, in contrast, is a registered name with an inbox
+  LAG           log entries behind the leader
+  LEVEL         the highest feature level that the server supports, or its --max-feature-level
+  REPLICA       Raft id of the server's disk; changes when the disk is replaced
 
 Examples:
   restante status
   restante status --watch                                        refresh until Ctrl-C
   restante status --events                                       show what has happened
-  restante status --json | jq -r .health
+  restante status --json | jq -r .health,.work_health            the verdicts on the servers and on the work
   restante status --digest                                       compare the servers' states
   until restante status >/dev/null 2>&1; do sleep 0.1; done      wait until sends are accepted")]
 pub struct Status {

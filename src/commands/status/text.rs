@@ -22,10 +22,10 @@ pub struct Layout {
 
 /// Formats the verdict, the totals, the server table, and any problems, quarantined data and events.
 pub fn text(view: &ClusterView, layout: Layout) -> String {
-    let verdict = format!("{}: {}", view.health.name().to_uppercase(), printable(&view.headline));
+    let verdict = format!("{}: {}", view.overall_health().name().to_uppercase(), printable(&view.headline));
     let mut text = format!("{verdict}\n{}\n\n{}", summary(view), table(view, layout.is_wide));
     let sections = [
-        (if view.health == Health::Healthy { "Notes:" } else { "Problems:" }, problem_lines(view)),
+        (if view.overall_health() == Health::Healthy { "Notes:" } else { "Problems:" }, problem_lines(view)),
         ("Quarantined data, kept for inspection:", quarantine_lines(view)),
         ("Recent events:", event_lines(view, layout)),
     ];
@@ -41,7 +41,7 @@ pub fn namespace_text(status: &NamespaceStatus) -> String {
     let verdict = format!("{}: {}", status.health.name().to_uppercase(), printable(&status.headline));
     let mut text = format!("{verdict}\nnamespace {} stores {}\n", status.namespace, human_size(status.stored_bytes));
     if !status.problems.is_empty() {
-        text.push_str("\nProblems:\n");
+        text.push_str(if status.health == Health::Healthy { "\nNotes:\n" } else { "\nProblems:\n" });
     }
     for line in status.problems.iter().flat_map(|problem| describe(problem, "")) {
         text.push_str(&format!("  {}\n", printable(&line)));
@@ -104,7 +104,7 @@ const COLUMNS: [Column; 11] = [
     ("ADDRESS", Align::Left, |server| Some(printable(&server.address))),
     ("ROLE", Align::Left, |server| Some(role(server))),
     ("STATE", Align::Left, |server| Some(state(server))),
-    ("CLIENTS", Align::Right, |server| Some(own(server)?.sessions.to_string())),
+    ("CONNECTIONS", Align::Right, |server| Some(own(server)?.sessions.to_string())),
     ("LAG", Align::Right, |server| Some(server.lag?.to_string())),
     ("APPLIED", Align::Right, |server| Some(own(server)?.applied_index.to_string())),
     ("FREE", Align::Right, |server| own(server)?.disk.as_ref()?.free_bytes.map(human_size)),
@@ -163,9 +163,21 @@ pub fn state(server: &ServerView) -> String {
     if server.drained && server.state != ServerState::Drained { format!("drained, {state}") } else { state }
 }
 
+/// The word that precedes a problem.
+pub fn severity(problem: &Problem) -> &'static str {
+    if problem.muted { "muted" } else { problem.severity.name() }
+}
+
 /// A problem's message, followed by `remark`, and its action.
-fn describe(problem: &Problem, remark: &str) -> [String; 2] {
-    [format!("{:8}  {}{remark}", problem.severity.name(), problem.message), format!("{:8}  {}", "", problem.action)]
+fn describe(problem: &Problem, remark: &str) -> Vec<String> {
+    // A problem of work offers several commands, which are easier to choose from if each ends a line.
+    let steps = if problem.namespace.is_some() {
+        problem.action.split_inclusive("`. ").collect()
+    } else {
+        vec![&*problem.action]
+    };
+    let steps = steps.into_iter().map(|step| format!("{:8}  {}", "", step.trim_end()));
+    [format!("{:8}  {}{remark}", severity(problem), problem.message)].into_iter().chain(steps).collect()
 }
 
 fn problem_lines(view: &ClusterView) -> Vec<String> {

@@ -74,6 +74,12 @@ async fn refresh<L: Future<Output = Result<View, Failure>>>(
 
 /// Clears the values that change with time alone, which do not make a status new.
 fn without_clocks(mut view: View) -> View {
+    let problems = match &mut view {
+        View::Cluster(cluster) => &mut cluster.problems,
+        View::Namespace(status) => &mut status.problems,
+    };
+    // The message of a standstill says how long it has lasted.
+    problems.iter_mut().filter(|problem| problem.queue.is_some()).for_each(|problem| problem.message.clear());
     let View::Cluster(cluster) = &mut view else { return view };
     if let Some(store) = &mut cluster.object_store {
         store.backup_lag_ms = store.backup_lag_ms.map(|_| 0);

@@ -7,19 +7,16 @@ use ratatui::text::{Line, Span};
 use restante_client::cluster::{ClusterView, Health, ServerState, ServerView, Severity};
 use restante_client::history::{INTERVAL_MS, Point};
 use restante_client::overview::{Details, Item, QueueDetails};
-use restante_proto::request::query::{ConsumerInfo, QueueLimit};
 
 use super::fetch::{Snapshot, Traffic};
 use super::layout::{line, share, shorten, table};
 use crate::commands::status::{self, View};
 use crate::common::output::{grouped, human_duration, human_size, printable};
-use crate::common::stats::{age, limited_text, per_second};
+use crate::common::stats::{age, per_second};
 use crate::common::table::Align::{Left, Right};
 
 /// Highlights the leader and the graph.
 const ACCENT: Color = Color::Cyan;
-/// A consumer that has held leases this long without an ack is named as stalled, in milliseconds.
-const STALLED_MS: u64 = 5000;
 /// The latency is that of the newest interval with sends, among this many.
 const LATENCY_POINTS: usize = 6;
 
@@ -41,15 +38,15 @@ pub fn screen(snapshot: &Snapshot, width: usize, height: usize) -> Lines {
     let queues = |queues: &[Item]| if traffic.is_ok() { queues.len().max(1) } else { 0 };
     let server_count = cluster.map_or(0, |cluster| cluster.servers.len());
     let wanted =
-        [view.problems().len(), queues(&known.stuck), queues(&known.busiest), known.inboxes.len(), server_count];
+        [view.problems().len(), queues(&known.oldest), queues(&known.busiest), known.inboxes.len(), server_count];
     // Each section has an empty line before it, and each but the problems has a heading.
     let frame = 2 * wanted.iter().filter(|rows| **rows > 0).count() - usize::from(wanted[0] > 0);
-    let [problem_rows, stuck_rows, busiest_rows, inbox_rows, server_rows] =
+    let [problem_rows, oldest_rows, busiest_rows, inbox_rows, server_rows] =
         share(height.saturating_sub(lines.len() + frame), wanted);
     for (rows, section) in [
         (problem_rows, problems(view, problem_rows, width)),
         (server_rows, cluster.map_or_else(Vec::new, |cluster| servers(cluster, server_rows, width))),
-        (stuck_rows, stuck(&known.stuck, stuck_rows, width)),
+        (oldest_rows, oldest(known, oldest_rows, width)),
         (busiest_rows, busiest(&known.busiest, busiest_rows, width)),
         (inbox_rows, inboxes(&known.inboxes, inbox_rows, width)),
     ] {
@@ -153,7 +150,7 @@ fn graph(history: &[Point], width: usize) -> Line<'static> {
 
 fn problems(view: &View, rows: usize, width: usize) -> Lines {
     let lines = view.problems().iter().take(rows).enumerate().map(|(index, problem)| {
-        let severity = Span::from(format!("{:8}  ", problem.severity.name())).fg(match problem.severity {
+        let severity = Span::from(format!("{:8}  ", status::severity(problem))).fg(match problem.severity {
             Severity::Critical => Color::Red,
             Severity::Warning => Color::Yellow,
             Severity::Info => Color::Reset,
@@ -199,7 +196,7 @@ fn servers(cluster: &ClusterView, rows: usize, width: usize) -> Lines {
         (title.as_str(), Left),
         ("STATE", Left),
         ("ROLE", Left),
-        ("CLIENTS", Right),
+        ("CONNECTIONS", Right),
         ("LAG", Right),
         ("DISK FREE", Right),
         ("ADDRESS", Left),
@@ -238,13 +235,13 @@ fn busiest(queues: &[Item], rows: usize, width: usize) -> Lines {
     table(&[&[("BUSIEST QUEUES", Left)], &numbers[..]].concat(), rows, width)
 }
 
-fn stuck(queues: &[Item], rows: usize, width: usize) -> Lines {
-    let rows = queue_rows(queues, rows, |item, queue| {
-        let stats = &item.stats;
-        let age = Span::from(age(item.stats.oldest_age_ms));
-        vec![text(&item.name), count(stats.held()), age, cause(item, queue), count(stats.consumers.into())]
+fn oldest(traffic: &Traffic, rows: usize, width: usize) -> Lines {
+    let rows = queue_rows(&traffic.oldest, rows, |Item { name, stats, .. }, queue| {
+        let reason = if queue.is_dead_letter_queue { Some("dead letters") } else { traffic.reasons.get(name).copied() };
+        let age = Span::from(age(stats.oldest_age_ms));
+        vec![text(name), count(stats.held()), age, or_dash(reason), count(stats.consumers.into())]
     });
-    let columns = [("STUCK QUEUES", Left), ("DEPTH", Right), ("OLDEST", Right), ("WHY", Left), ("CONSUMERS", Right)];
+    let columns = [("LONGEST WAITS", Left), ("DEPTH", Right), ("OLDEST", Right), ("WHY", Left), ("CONSUMERS", Right)];
     table(&columns, rows, width)
 }
 
@@ -271,36 +268,6 @@ fn inboxes(clients: &[Item], rows: usize, width: usize) -> Lines {
     table(&columns, clients.iter().take(rows).map(row).collect(), width)
 }
 
-/// Names a consumer by what best locates its process: its host and pid, its name, or its server.
-fn consumer_text(ConsumerInfo { label, server, .. }: &ConsumerInfo) -> String {
-    let short = |name: &str, width| shorten(text(name), width, 3);
-    match (&label.host, label.pid, &label.name, server) {
-        (Some(host), Some(pid), ..) => format!("pid {pid} on {}", short(host, 12)),
-        (.., Some(name), _) => short(name, 20).to_string(),
-        (.., Some(server)) => format!("consumer on {}", short(server, 10)),
-        _ => "consumer".to_owned(),
-    }
-}
-
-/// The likely reason why a queue's messages wait.
-fn cause(Item { stats, .. }: &Item, queue: &QueueDetails) -> Span<'static> {
-    let is_acking = stats.rates.acked_per_minute > 0;
-    match &queue.stalled_consumer {
-        _ if queue.paused => "paused".yellow(),
-        Some(consumer) if consumer.stalled_ms >= STALLED_MS => {
-            Span::from(format!("{} stalled {}", consumer_text(consumer), age(Some(consumer.stalled_ms)))).red()
-        }
-        _ if queue.limited_by == Some(QueueLimit::Results) => limited_text(QueueLimit::Results).red(),
-        _ if let Some(limit) = queue.limited_by => limited_text(limit).yellow(),
-        _ if queue.is_dead_letter_queue && !is_acking => "dead letters".yellow(),
-        _ if stats.retrying > 0 && stats.ready == 0 => "retrying".yellow(),
-        None if stats.consumers == 0 && !is_acking => "no consumer".red(),
-        _ if stats.blocked > 0 && stats.ready == 0 => "blocked by key or group".yellow(),
-        _ if stats.rates.acked_per_minute > stats.rates.received_per_minute => "catching up".into(),
-        _ => "consumers are behind".yellow(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use ratatui::Terminal;
@@ -320,22 +287,13 @@ mod tests {
     }
 
     /// A queue in which every figure is `n`.
-    fn queue(queue: &str, n: u64, stalled_on: Option<&str>) -> Item {
+    fn queue(queue: &str, n: u64) -> Item {
         let rates = query::Rates { received_per_minute: n, acked_per_minute: 0 };
-        let consumer = |server| ConsumerInfo {
-            id: Id(1),
-            label: Default::default(),
-            server: Some(name(server)),
-            prefetch: 1,
-            in_flight: 1,
-            delivered: 1,
-            stalled_ms: n,
-        };
         let details = Details::Queue(QueueDetails {
             paused: false,
             is_dead_letter_queue: queue.ends_with(".dlq"),
             dead_letters: DeadLetters { queue: name("x.dlq"), messages: n },
-            stalled_consumer: stalled_on.map(consumer),
+            stalled_consumer: None,
             max_messages: n,
             max_bytes: n,
             fullness_ppm: 0,
@@ -345,7 +303,8 @@ mod tests {
             dead_letter_percent: 0,
             results: 0,
             result_bytes: 0,
-            limited_by: queue.starts_with("limited").then_some(QueueLimit::Rate),
+            limited_by: None,
+            waiting: 0,
         });
         let stats = Stats { ready: n, oldest_age_ms: Some(n), rates, ..Stats::default() };
         Item { name: name(queue), id: Id(1), stats, details }
@@ -368,12 +327,9 @@ mod tests {
             supported_feature_level: None,
             details: None,
         };
-        let problem = |server: &String| Problem {
-            severity: Severity::Warning,
-            code: "server_unreachable".to_owned(),
-            server: None,
-            message: format!("{server} is unreachable:\n\u{1b}[2J{}", "refused ".repeat(n.min(20) as usize)),
-            action: String::new(),
+        let problem = |server: &String| {
+            let message = format!("{server} is unreachable:\n\u{1b}[2J{}", "refused ".repeat(n.min(20) as usize));
+            Problem::new(Severity::Warning, "server_unreachable", message, "")
         };
         let cluster = ClusterView {
             health: Health::Degraded,
@@ -401,7 +357,7 @@ mod tests {
         let rates = Some(Rates { received: n, acked: n, failed: Some(n) });
         Snapshot {
             view: View::Cluster(Box::new(cluster)),
-            traffic: Ok(Traffic { rates, history, busiest: queues.clone(), stuck: queues, ..Traffic::default() }),
+            traffic: Ok(Traffic { rates, history, busiest: queues.clone(), oldest: queues, ..Traffic::default() }),
         }
     }
 
@@ -412,22 +368,24 @@ mod tests {
     fn extreme() -> Snapshot {
         let servers: Vec<String> = (0..9).map(|n| format!("{}-{n}", "s".repeat(62))).collect();
         let names = ["x".repeat(250), "東京".repeat(40), "👩‍👩‍👧e\u{301}".repeat(11)];
-        let queues = (0..30).map(|n| queue(&format!("{}.{n}", names[n % 3]), u64::MAX, Some(&servers[0])));
+        let queues = (0..30).map(|n| queue(&format!("{}.{n}", names[n % 3]), u64::MAX));
         snapshot(&servers, queues.collect(), u64::MAX)
     }
 
     #[test]
-    fn screen_names_the_stuck_queues_and_why() {
-        let queues = vec![queue("video", 90_000, Some("b")), queue("mail", 6000, None), queue("mail.dlq", 3, None)];
-        let rows = rows(&snapshot(&["a", "b", "c"].map(str::to_owned), queues, 1200), 80, 24);
+    fn screen_names_the_longest_waits_and_their_reasons() {
+        let queues = vec![queue("video", 90_000), queue("mail", 6000), queue("mail.dlq", 3)];
+        let mut snapshot = snapshot(&["a", "b", "c"].map(str::to_owned), queues, 1200);
+        snapshot.traffic.as_mut().unwrap().reasons.insert(name("video"), "all_busy");
+        let rows = rows(&snapshot, 80, 24);
         for expected in [
             "Restante  degraded: c is unreachable",
             "BACKLOG  IN/S  ACKED/S  FAILED/S  SEND P50  SEND P99  QUEUES  CLIENTS",
             "1,200    20    20       20        1.2 ms    1.2 ms    -       1,200",
-            "STUCK QUEUES  DEPTH  OLDEST  WHY                         CONSUMERS",
-            "video         90.0k    90 s  consumer on b stalled 90 s          0",
-            "mail          6,000  6.00 s  no consumer                         0",
-            "mail.dlq          3  0.00 s  dead letters                        0",
+            "LONGEST WAITS  DEPTH  OLDEST  WHY           CONSUMERS",
+            "video          90.0k    90 s  all_busy              0",
+            "mail           6,000  6.00 s  -                     0",
+            "mail.dlq           3  0.00 s  dead letters          0",
             "BUSIEST QUEUES   IN/S  ACKED/S  DEPTH  LEASED  CONSUMERS   DEAD",
             "video           1,500        0  90.0k       0          0  90.0k",
         ] {
@@ -437,17 +395,19 @@ mod tests {
     }
 
     #[test]
-    fn screen_names_limits_stalled_processes_and_large_inboxes() {
-        let mut queues = vec![queue("limited", 6000, None), queue("video", 90_000, Some("b"))];
-        if let Details::Queue(QueueDetails { stalled_consumer: Some(consumer), .. }) = &mut queues[1].details {
-            consumer.label.host = Some("web-3".to_owned());
-            consumer.label.pid = Some(4711);
-        }
-        let mut snapshot = snapshot(&["a", "b", "c"].map(str::to_owned), queues, 1200);
-        snapshot.traffic.as_mut().unwrap().inboxes = vec![queue("bob", 4800, None)];
+    fn screen_shows_the_problems_of_work_and_large_inboxes() {
+        let mut snapshot = snapshot(&["a", "b", "c"].map(str::to_owned), Vec::new(), 1200);
+        snapshot.traffic.as_mut().unwrap().inboxes = vec![queue("bob", 4800)];
+        let View::Cluster(cluster) = &mut snapshot.view else { unreachable!("the fixture has a cluster") };
+        let problem = |severity, message| Problem {
+            namespace: Some(name("default")),
+            muted: severity == Severity::Info,
+            ..Problem::new(severity, "job_stuck", message, "")
+        };
+        cluster.health = Health::Healthy;
+        cluster.problems = vec![problem(Severity::Warning, "video is stuck"), problem(Severity::Info, "mail is stuck")];
         let all = rows(&snapshot, 80, 24).join("\n");
-        for expected in
-            ["at its rate limit", "pid 4711 on web-3 stalled 90 s", "LARGEST INBOXES", "4,800  4.80 s  offline"]
+        for expected in ["degraded: ", "warning   video is stuck", "muted     mail is stuck", "4,800  4.80 s  offline"]
         {
             assert!(all.contains(expected), "{expected:?} is not in\n{all}");
         }
@@ -458,7 +418,7 @@ mod tests {
         let rows = rows(&extreme(), 80, 24);
         let all = rows.join("\n");
         assert_eq!(rows.len(), 24, "{all}");
-        for expected in ["OF 9 SERVERS", "s-8  unreachable", "more)", "STUCK QUEUES", "BUSIEST QUEUES", "DEAD"] {
+        for expected in ["OF 9 SERVERS", "s-8  unreachable", "more)", "LONGEST WAITS", "BUSIEST QUEUES", "DEAD"] {
             assert!(all.contains(expected), "{expected:?} is not in\n{all}");
         }
         // Two spaces separate cells, so each row of the last table must have all seven.

@@ -1,13 +1,18 @@
 //! Gathers what `restante top` shows, through any one address.
 
+use std::collections::BTreeMap;
+
+use restante_client::explanation::{Wait, WaitReason};
 use restante_client::history::{INTERVAL_MS, POINTS_MAX, Point, Subject};
 use restante_client::overview::{Item, Listing, OverviewQuery, Sort};
 use restante_client::{Client, Error};
+use restante_proto::Name;
 use restante_proto::request::query::Counters;
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 
 use crate::commands::status::{View, Viewer};
+use crate::commands::why;
 use crate::common::connection::Connection;
 use crate::common::failure::Failure;
 
@@ -15,10 +20,12 @@ use crate::common::failure::Failure;
 const INBOXES_MAX: u32 = 5;
 /// Number of queues that are fetched for each table. A tall terminal shows them all.
 const QUEUES_MAX: u32 = 30;
-/// A queue is stuck if its oldest message has waited this long, in milliseconds.
-const STUCK_AGE_MS: u64 = 5000;
-/// Connecting takes three round trips and each of six queries two at most, but they are sent together.
-const TRAFFIC_ROUND_TRIPS: u32 = 8;
+/// A queue is listed among the longest waits if its oldest message has waited this long, in milliseconds.
+const LISTED_AGE_MS: u64 = 5000;
+/// Number of queues whose reason is fetched. An explanation costs the server more than a listing.
+const EXPLAINED_QUEUES_MAX: usize = 10;
+/// Connecting takes three round trips. The queries take two at most, and are sent in two batches.
+const TRAFFIC_ROUND_TRIPS: u32 = 10;
 
 /// Everything on the screen.
 #[derive(Debug)]
@@ -40,7 +47,9 @@ pub struct Traffic {
     /// The queues with traffic, busiest first.
     pub busiest: Vec<Item>,
     /// The queues whose oldest message has waited longest, and then the dead-letter queues that hold messages.
-    pub stuck: Vec<Item>,
+    pub oldest: Vec<Item>,
+    /// For the first of those, the reason that most of their messages have.
+    pub reasons: BTreeMap<Name, &'static str>,
     /// The clients whose inboxes hold the most messages, largest first.
     pub inboxes: Vec<Item>,
 }
@@ -134,11 +143,15 @@ impl<'a> Source<'a> {
             }),
         );
         let (figures, busiest, oldest, dead, inboxes) = answers.map_err(|error| error.to_string())?;
+        let mut oldest = oldest.items;
+        oldest.retain(|queue| queue.stats.oldest_age_ms >= Some(LISTED_AGE_MS));
+        let explained = oldest.iter().take(EXPLAINED_QUEUES_MAX).map(|queue| main_reason(&client, &queue.name));
+        let reasons = futures::future::join_all(explained).await.into_iter().flatten().collect();
+        oldest.extend(dead.items);
         // After a failure the next snapshot connects again, possibly to another server.
         self.client = Some(client);
         let busiest = busiest.items.into_iter().filter(|queue| queue.stats.rates != Default::default()).collect();
-        let stuck = oldest.items.into_iter().filter(|queue| queue.stats.oldest_age_ms >= Some(STUCK_AGE_MS));
-        Ok(Traffic { busiest, stuck: stuck.chain(dead.items).collect(), inboxes: inboxes.items, ..figures })
+        Ok(Traffic { busiest, oldest, reasons, inboxes: inboxes.items, ..figures })
     }
 
     /// The traffic of the cluster, without queues.
@@ -150,6 +163,15 @@ impl<'a> Source<'a> {
         });
         Ok(Traffic { rates, history: history.points, ..Traffic::default() })
     }
+}
+
+/// The reason that most of the waiting messages of a queue have. `None` if the queue is gone, or the server is too old to say.
+async fn main_reason(client: &Client, queue: &Name) -> Option<(Name, &'static str)> {
+    let waits = client.queue(queue).why().await.ok()?.waits;
+    // Delayed and waiting jobs have not entered the queue, so they do not explain the age of its oldest message.
+    let has_entered = |wait: &&Wait| !matches!(wait.reason, Some(WaitReason::Delay | WaitReason::Dependency));
+    let largest = waits.iter().filter(has_entered).max_by_key(|wait| (wait.reason.is_some(), wait.messages))?;
+    Some((queue.clone(), why::label(largest)))
 }
 
 /// The traffic of the namespace, without queues. Only a user who may monitor all of it gets its history.

@@ -25,7 +25,7 @@ const TEXT_SIZE: (usize, usize) = (120, 50);
 /// How long one wait for a key blocks a thread, which delays the exit.
 const KEY_WAIT: Duration = Duration::from_millis(100);
 
-/// Show a live dashboard: health, rates, servers, stuck and busy queues, and the largest inboxes.
+/// Show a live dashboard: health, problems, rates, servers, the longest waits, busy queues, and the largest inboxes.
 ///
 /// This is the terminal counterpart of the web console. One reachable address is enough, such as that of a load
 /// balancer. The figures at the top cover the whole cluster, and the queues and inboxes are those of the namespace. A
@@ -38,7 +38,7 @@ Columns:
   IN/S       messages that came into inboxes and queues; the graph shows them in steps of 10 s
   FAILED/S   messages that were dead-lettered, expired, dropped or skipped
   SEND P50   the median time until a publish ack
-  WHY        the likely reason why a queue's oldest message has waited for 5 s or more
+  WHY        the reason that most of a queue's messages have; `restante why QUEUE` has the details
   DEAD       messages in a queue's dead-letter queue
 
 Examples:

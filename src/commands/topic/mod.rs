@@ -63,7 +63,7 @@ enum Command {
         #[command(flatten)]
         output: Output,
     },
-    /// Delete a topic with its retained messages, cursors and subscriptions. Messages in inboxes and queues stay
+    /// Delete a topic with its history, cursors and subscriptions. Messages in inboxes and queues stay
     Delete {
         #[command(flatten)]
         target: Target,
@@ -80,7 +80,7 @@ enum Command {
     },
     /// Remove a client's subscription
     Unsubscribe(SubscriptionArgs),
-    /// List topics with their numbers of subscribers and retained messages
+    /// List topics with their numbers of subscribers and stored messages
     List {
         #[command(flatten)]
         output: Output,
@@ -98,14 +98,14 @@ enum Command {
     /// Show a topic's retention, offsets and totals
     Show(Target),
     Read(read::Read),
-    /// Print the last retained message with a key
+    /// Print the last message with a key in a retained topic
     Get {
         #[command(flatten)]
         target: Target,
         /// The key that the message was published with
         key: String,
     },
-    /// Remove a topic's retained messages. Readers are told how many they missed
+    /// Remove the messages of a retained topic. Readers are told how many they missed
     Purge {
         #[command(flatten)]
         target: Target,
@@ -150,7 +150,7 @@ struct Retain {
     /// Keep only the last message of each key
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     last_per_key: Option<bool>,
-    /// Stop retaining, and delete the retained messages and the cursors
+    /// Stop retaining, and delete the topic's history and the cursors
     #[arg(long, conflicts_with_all = ["max_age", "max_messages", "max_bytes", "last_per_key"])]
     off: bool,
     #[command(flatten)]
@@ -185,7 +185,13 @@ impl Command {
                     };
                     Ok(Loss::exactly(retained + delayed))
                 };
-                confirm.dropping(format!("deleting topic {topic}"), loss).await?;
+                let others = async {
+                    let all = client.topic(topic).subscriptions().await.unwrap_or_default();
+                    // A subscription to a filter outlasts the topics that it matches.
+                    let subscriptions = all.iter().filter(|it| it.filter == *topic && is_topic(topic)).count() as u64;
+                    vec![(subscriptions, "subscription"), target.cursors(client).await]
+                };
+                confirm.dropping_with(format!("deleting topic {topic}"), loss, others).await?;
                 let retained = target.retained_messages(client).await?;
                 client.topic(topic).delete().await.context(target.cannot("delete"))?;
                 let done = json!({ "action": "deleted", "topic": topic, "removed": retained.unwrap_or(0) });
@@ -256,6 +262,11 @@ impl Target {
         Ok(self.log(client).await?.map(|log| log.stats.ready))
     }
 
+    /// The number of cursors, for a confirmation. It is 0 if the topic is not retained, or the user may not list them.
+    async fn cursors(&self, client: &Client) -> (u64, &'static str) {
+        (client.topic(&self.topic).cursors().await.map_or(0, |all| all.len() as u64), "cursor")
+    }
+
     async fn all_retained(&self, client: &Client) -> Result<Loss, Failure> {
         Ok(Loss::exactly(self.retained_messages(client).await?.unwrap_or(0)))
     }
@@ -265,9 +276,9 @@ impl Retain {
     async fn execute(&self, client: &Client) -> Result<(), Failure> {
         let target @ Target { topic, output } = &self.target;
         if self.off {
-            self.confirm
-                .dropping(format!("ending the retention of topic {topic}"), target.all_retained(client))
-                .await?;
+            let action = format!("ending the retention of topic {topic}");
+            let cursors = async { vec![target.cursors(client).await] };
+            self.confirm.dropping_with(action, target.all_retained(client), cursors).await?;
             let removed = target.retained_messages(client).await?.unwrap_or(0);
             client.topic(topic).stop_retaining().await.context(target.cannot("stop retaining"))?;
             let text = |messages| format!("topic {topic} is no longer retained; deleted {messages}");
@@ -354,7 +365,7 @@ fn show(topic: &TopicDetails) -> String {
         ("size", size),
         ("oldest", stats::age(stats.oldest_age_ms)),
         ("rate", format!("{}/s received", stats::per_second(stats.rates.received_per_minute))),
-        ("totals", stats::totals(&stats.counters)),
+        ("totals", stats::totals(stats)),
     ];
     stats::describe(&title(topic), &lines)
 }

@@ -5,7 +5,7 @@
 mod dependencies;
 mod probe;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::ffi::OsString;
 use std::pin::pin;
 use std::time::Duration;
@@ -43,8 +43,9 @@ type State = RefCell<Result<Worker, &'static str>>;
 /// Run a program for each job of one or more queues.
 ///
 /// The program gets the payload on stdin, and its exit code decides what happens to the job. The lease is extended for as
-/// long as the program runs. If the job is cancelled or its lease is lost, the program and its subprocesses get SIGTERM,
-/// and later SIGKILL. A cancelled job keeps its key until they are gone. Start any number of workers, on any machines.
+/// long as the program runs. If the job is cancelled or requeued, reaches its queue's timeout or loses its lease, the
+/// program and its subprocesses get SIGTERM, and later SIGKILL. The job keeps its key until they are gone. A program that runs
+/// unusually long is reported with its pid. Start any number of workers, on any machines.
 ///
 /// The program's stdout is printed, and is stored as the job's result if the queue has --keep-results or another job
 /// depends on it. If the job is a
@@ -140,7 +141,8 @@ enum Ending {
     Postponed,
     Declined,
     Released,
-    Cancelled,
+    /// The job was cancelled or requeued, or has reached its queue's timeout.
+    Stopped,
     /// The lease had ended before the job did, or the ack or nack had no effect for another reason.
     Unsettled,
     /// The ack or nack may have taken effect.
@@ -151,7 +153,7 @@ impl Ending {
     /// The ending of a job whose ack or nack failed with `error`.
     fn of(error: &Error) -> Self {
         match error {
-            Error::LeaseEnded(LeaseStatus::Cancelled) => Self::Cancelled,
+            Error::LeaseEnded(LeaseStatus::Cancelled) => Self::Stopped,
             Error::LeaseEnded(_) | Error::Rejected(_) => Self::Unsettled,
             Error::Send(error) if Outcome::of(error) != Outcome::Unknown => Self::Unsettled,
             _ => Self::Unknown,
@@ -320,7 +322,7 @@ impl Work {
         slot: Slot,
     ) -> Result<Ending, Failure> {
         let context = job.context();
-        let verdict = match self.run_program(program, &context).await {
+        let verdict = match self.run_program(program, &context, &slot).await {
             Ok(Exited::Succeeded(stdout)) => self.success(client, &context, stdout).await,
             Ok(Exited::Failed(error)) => retry(error),
             Ok(Exited::DeadLetter(reason)) => Verdict::dead_letter(reason),
@@ -330,7 +332,7 @@ impl Work {
                 // The worker ends the lease of an interrupted job when its slot is dropped.
                 drop((job, slot));
                 return Ok(match context.interruption() {
-                    Some(Interruption::Cancelled) => Ending::Cancelled,
+                    Some(Interruption::Cancelled) => Ending::Stopped,
                     Some(Interruption::Shutdown) if context.starts_once() => Ending::Failed,
                     Some(Interruption::Shutdown) => Ending::Released,
                     _ => Ending::Unsettled,
@@ -354,7 +356,7 @@ impl Work {
         }))
     }
 
-    async fn run_program(&self, program: &Program, job: &JobContext) -> Result<Exited, Failure> {
+    async fn run_program(&self, program: &Program, job: &JobContext, slot: &Slot) -> Result<Exited, Failure> {
         let mut file = None;
         if self.dependencies {
             tokio::select! {
@@ -375,7 +377,16 @@ impl Work {
             let interruption = job.interrupted().await;
             self.report(job, &format!("terminating the program: {interruption}"));
         };
-        program.run(Input { message: job, queue: Some(job.queue()), dependencies: file.as_deref(), stdout }, stop).await
+        let pid = Cell::new(None);
+        let warn = |running| {
+            let pid = pid.get().map_or(String::new(), |pid| format!(" (pid {pid})"));
+            let requeue = format!("restante job requeue {} {}", job.queue(), job.id());
+            let time = human_duration(running);
+            self.report(job, &format!("warning: the program{pid} has run for {time}; if it hangs, run `{requeue}`"));
+        };
+        let input =
+            Input { message: job, queue: Some(job.queue()), dependencies: file.as_deref(), stdout, pid: Some(&pid) };
+        slot.watch(job, program.run(input, stop), warn).await
     }
 
     /// What becomes of the `stdout` of a program that has succeeded.
@@ -482,7 +493,7 @@ async fn needs_result(client: &Client, job: &JobContext) -> Option<bool> {
 
 /// Formats the number of runs with each [`Ending`].
 fn summary([acked, failed, others @ ..]: [u64; 8]) -> String {
-    let others = others.into_iter().zip(["postponed", "declined", "released", "cancelled", "unsettled", "unknown"]);
+    let others = others.into_iter().zip(["postponed", "declined", "released", "stopped", "unsettled", "unknown"]);
     let start = format!("{} acked, {} failed", counted(acked, "job"), grouped(failed));
     others.filter(|(count, _)| *count > 0).fold(start, |text, (count, how)| format!("{text}, {} {how}", grouped(count)))
 }

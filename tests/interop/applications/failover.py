@@ -1,4 +1,7 @@
-"""Sends requests to the applications in the given folder while the leader is killed, and checks every result."""
+"""Sends requests to the applications in the given folder while the leader is killed, and checks every result.
+
+The applications then go on for a while, and must raise no problem of work.
+"""
 
 import json
 import os
@@ -6,6 +9,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -21,6 +25,8 @@ WORK = Path(sys.argv[1])
 REQUESTS = 20
 SENDERS = 2
 QUEUES = ["prices", "labels", "default"]
+# A standstill is reported after a minute.
+WATCH_SECONDS = 75
 
 
 def request(address: str, path: str, body: str | None = None, kind: str = "application/json") -> Any:
@@ -136,4 +142,11 @@ with Cluster() as cluster, ExitStack() as stack:
     orders = sum(map(len, checks[0::2]))
     users = sum(map(len, checks[1::2]))
     assert [acked(queue) for queue in QUEUES] == [orders, orders, users]
+
+    deadline = time.monotonic() + WATCH_SECONDS
+    while time.monotonic() < deadline:
+        problems = [problem for problem in cluster.status()["problems"] if problem["namespace"]]
+        assert not problems, f"the applications are well, but have problems: {problems}"
+        order(next(numbers))()
+        time.sleep(3)
 print(f"{orders} orders and {users} sign-ups, through the death of the leader")

@@ -2,12 +2,17 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { after, afterEach, before, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import mqtt from "mqtt";
+import { TIMEOUT_MS, until } from "../../harness/harness.mjs";
 import { BASE, TOKEN, Window, api, call, cluster, eventually, start, stop } from "./support.mjs";
+import { Worker } from "./worker.mjs";
 
 const PASSWORD = "correct hörse";
 const HOSTILE = `<img src=x onerror=alert(1)> a/b?c#d%e ${"w".repeat(120)}`;
-let admin, page;
+/** Some tests leave stuck work behind, which degrades the work but not the servers. */
+const SERVERS_HEALTHY = /Cluster healthy|Work degraded/;
+let admin, page, renderer;
 
 const send = (to, payloads, options) =>
   api("POST", "messages/batch", { messages: payloads.map((payload) => ({ to, payload, ...options })) });
@@ -15,10 +20,27 @@ const numbered = (from, to) => Array.from({ length: to - from + 1 }, (_, index) 
 const stats = async (queue) => (await api("GET", `queues/${queue}`)).stats;
 const statusOf = async (path, token) => (await call("GET", path, undefined, token)).status;
 const verdict = () => page.getByRole("region", { name: "Health" });
+const problem = (text) => verdict().getByRole("listitem").filter({ hasText: text });
+const why = () => page.getByRole("region", { name: /^Why|^What it is doing/ });
+const jobRows = () => page.getByRole("table", { name: "Jobs", exact: true }).locator("tbody tr");
+const orders = (customer, from, to) =>
+  Array.from({ length: to - from + 1 }, (_, index) => JSON.stringify({ customer, order: from + index }));
+const render = (group, payloads) => send({ queue: "renders" }, payloads, { group, headers: { task: "render_invoice" } });
+
+/** Waits until the server reports this problem, which takes a minute for work that stands still. */
+async function reported(queue, code) {
+  const isReported = async () => (await api("GET", "cluster")).problems.some((it) => it.queue === queue && it.code === code);
+  await until(isReported, { describe: () => `${code} in ${queue}`, intervalMs: 500, timeoutMs: 60_000 + TIMEOUT_MS });
+}
 
 before(async () => {
   await start();
-  // This consumer counts as stuck by the time that its test runs.
+  // This work stands still from now on, so that its tests need not wait for the server to report it.
+  await api("PUT", "queues/forsaken");
+  await send({ queue: "forsaken" }, numbered(1, 1000));
+  await api("PUT", "queues/renders", { group_concurrency_limit: 2 });
+  await render("acme", orders("acme", 1, 12));
+  renderer = new Worker("renders", { slots: 4, hangsFor: "acme" });
   await api("PUT", "queues/invoices");
   await send({ queue: "invoices" }, numbered(1, 30));
   await api("POST", "queues/invoices/receive", { max_messages: 2, lease_ms: 3_600_000, name: "biller", pid: 7 });
@@ -27,13 +49,16 @@ before(async () => {
 });
 
 afterEach(() => assert.deepEqual(admin.errors.splice(0), []));
-after(stop);
+after(async () => {
+  await renderer?.stop();
+  await stop();
+});
 
 test("an administrator logs in with a token, and sees the cluster's health first", async () => {
   await admin.logIn({ "API token or JWT": "rst_wrong" });
   await admin.see(/authentication failed/i, page.getByRole("alert"));
   await admin.logIn({ "API token or JWT": TOKEN });
-  await admin.see("Cluster healthy", verdict());
+  await admin.see(SERVERS_HEALTHY, verdict());
   await admin.see("3 of 3", verdict());
   await eventually(() => page.locator(".plot canvas").count(), 3);
   assert.deepEqual(await page.evaluate(() => [document.cookie, localStorage.length, sessionStorage.length]), [
@@ -81,7 +106,7 @@ test("a queue is created, filled, browsed, changed, purged and deleted", async (
   await admin.fill({ "Maximum size": "1.5 MiB", "When full": "Drop the oldest", "Attempts before dead-lettering": "" });
   await admin.confirm("Save");
   await admin.click("Pause");
-  await admin.see("This queue is paused");
+  await admin.see(/^Paused$/, page.locator(".page-header"));
   const { lease_ms, max_bytes, overflow, max_attempts, paused } = (await api("GET", "queues/jobs")).settings;
   assert.deepEqual(
     [lease_ms, max_bytes, overflow, max_attempts, paused],
@@ -121,7 +146,7 @@ test("dead letters show their reason, and are redriven", async () => {
   await admin.act("Redrive message", "Redrive 1 message");
   await admin.figure("Backlog", "2");
   await admin.act("Redrive", "Redrive 2 messages");
-  await admin.see("No messages are waiting");
+  await admin.see("The queue is empty");
   assert.equal((await stats("payments")).ready, 3);
 });
 
@@ -133,7 +158,7 @@ test("a queue gets limits, and its jobs are looked up, run now and cancelled", a
   assert.deepEqual((await api("GET", "queues/reports")).settings.rate_limit, { count: 50, per_ms: 1000, burst: 10 });
   const [{ message_id: later }] = (await send({ queue: "reports" }, ["later"], { delay_ms: 3_600_000 })).outcomes;
   await admin.go("queues", "Queues");
-  await admin.see("+1 delayed", admin.row("reports"));
+  await eventually(async () => (await admin.row("reports").getByRole("cell").allTextContents()).slice(2, 5).map((text) => text.trim()), ["0", "0", "1"]);
 
   await send({ queue: "reports" }, ["now"]);
   const worker = { name: "reporter", host: "web-1", pid: 4711, lease_ms: 3_600_000 };
@@ -149,7 +174,7 @@ test("a queue gets limits, and its jobs are looked up, run now and cancelled", a
   await show(later);
   await admin.click("Run now");
   await admin.go("queues/reports", "reports");
-  await admin.see("has reached its limit of 1 job in flight");
+  await admin.see("1 Queue limit", why());
   await show(later);
   await admin.act("Cancel job", "Cancel the job");
   await admin.see(/^Cancelled$/, page.locator(".page-header"));
@@ -186,7 +211,7 @@ test("the 142 dead receipts among 252 dead jobs are retried in at most five clic
     window.clicks = 0;
     addEventListener("click", () => window.clicks++, true);
   });
-  await verdict().getByRole("listitem").filter({ hasText: "252 failed" }).getByRole("link", { name: "Show failures" }).click();
+  await problem(/shop.*252|252.*shop/).getByRole("link", { name: "Show failures" }).click();
   await admin.act("Retry", "Retry 142 jobs", {}, admin.row("SMTPError: no answer for mail #"));
   assert.ok((await page.evaluate(() => window.clicks)) <= 5);
   assert.deepEqual(await jobCounts("shop", "ready"), [["send_receipt", 142]]);
@@ -194,6 +219,7 @@ test("the 142 dead receipts among 252 dead jobs are retried in at most five clic
 });
 
 test("jobs are searched, counted by task, and deleted in bulk through a lost response", async () => {
+  await admin.tab("Jobs");
   await admin.fill({ Task: "charge_card", "Arguments contain": '"order":7}' }, page);
   await admin.see("1 job matches");
   await page.getByRole("table", { name: "Jobs" }).getByRole("link").click();
@@ -240,9 +266,9 @@ test("retrying jobs need no consumers; their queue is paused for a time, and tak
   await api("PUT", "queues/hooks", { backoff_ms: 3_600_000, max_backoff_ms: 3_600_000, jitter_percent: 0 });
   await fail("hooks", "notify", 12, "TooManyRequests: hook");
   await admin.go("queues/hooks", "hooks");
-  await admin.see("more consumers would not help");
+  await admin.see("12 Next attempt", why());
   await admin.act("Pause for a time", "Pause", { Duration: "2h" });
-  await admin.see(/delivers none for another [12]h/);
+  await admin.see(/Paused for another [12]h/);
   for (const Payload of ["1", "2"]) await admin.act("Send message", "Send", { Task: "sync", Payload, "Unique key": "k" });
   assert.deepEqual(await jobCounts("hooks", "ready"), [["sync", 1]]);
   await admin.click("Resume");
@@ -268,16 +294,140 @@ test("a schedule is created, edited, run, paused and deleted", async () => {
   await admin.see("No schedules");
 });
 
-test("the overview names a backlog without consumers and an unread inbox", async () => {
-  await api("PUT", "queues/forsaken");
+test("a cancel names the dependents that it ends, and a retry brings them back", async () => {
+  await api("PUT", "queues/exports");
+  const [{ message_id: id }] = (await send({ queue: "exports" }, ['{"order":87}'], { headers: { task: "fetch" } })).outcomes;
+  const step = '[{"order":87},{"input":"result","into":"total"}]';
+  await send({ queue: "exports" }, [step, step], { headers: { task: "charge" }, wait: { depends_on: [{ queue: "exports", id }] } });
+  await admin.go("queues/exports", "exports");
+  await admin.figure("Waiting", "2");
+  await why().getByRole("link", { name: "2 Dependency" }).click();
+  await admin.see("2 jobs match");
+  await admin.see('{"order":87} and total = the previous result', jobRows().first().locator("td.text"));
+  await jobRows().first().getByRole("link", { name: "charge" }).click();
+  await admin.see("The worker adds the argument “total”");
+  await eventually(() => page.locator("pre[aria-label=Arguments]").allTextContents(), ['{\n  "order": 87\n}']);
+  await why().waitFor();
+  await admin.capture("step");
+  await why().getByRole("link", { name: String(id) }).click();
+  await page.getByRole("heading", { level: 1, name: "fetch" }).waitFor();
+
+  await admin.click("Cancel job");
+  await admin.see(/also cancels 2 jobs that depend on it.*can be retried for 1h/, admin.dialog);
+  assert.deepEqual(await admin.dialog.getByRole("button").allTextContents(), ["Keep the job", "Cancel 3 jobs"]);
+  await admin.capture("cancel");
+  await admin.confirm("Cancel 3 jobs");
+  await admin.see(/can be retried until .* brings back 2 jobs/);
+  await admin.capture("cancelled");
+  await admin.act("Retry job", "Retry 3 jobs");
+  await eventually(() => jobCounts("exports", "ready,waiting"), [["charge", 2], ["fetch", 1]]);
+
+  await admin.go("jobs", "Jobs");
+  await api("PUT", "queues/reports");
+  await send({ queue: "reports" }, ['{"order":87}'], { priority: 2, key: "order-87" });
+  await admin.fill({ "Arguments contain": '"order":87' }, page);
+  await eventually(() => jobRows().locator("td:nth-child(2)").allTextContents(), ["exports", "exports", "exports", "reports"]);
+  await admin.capture("search");
+  await admin.act("More filters", "Filter", { Priority: "2", "Ordering key": "order-87" });
+  await eventually(() => jobRows().locator("td:nth-child(2)").allTextContents(), ["reports"]);
+  for (const queue of ["exports", "reports"]) await call("DELETE", `queues/${queue}`);
+});
+
+test("the overview lists the server's problems, which are muted and unmuted", async () => {
   await api("POST", "clients", { name: "absent" });
-  for (const to of [{ queue: "forsaken" }, "absent"]) await send(to, numbered(1, 1000));
+  await send("absent", numbered(1, 1000));
+  await reported("forsaken", "no_consumer");
   await admin.go("", "Overview");
-  await admin.see(/forsaken has no consumers and 1,000 messages waiting/, verdict());
-  await admin.see(/No consumer reads the inbox of absent/, verdict());
+  await admin.see("Work degraded", verdict());
   await admin.see("absent", page.getByRole("table", { name: "Fullest inboxes" }));
+  assert.equal(await problem("absent").count(), 0, "a client may be offline");
+  await admin.act("Mute", "Mute the problem", { Duration: "2h" }, problem("forsaken"));
+  await admin.see("Muted:", problem("forsaken"));
+  await admin.see("forsaken", verdict().getByRole("listitem").last());
+  await admin.capture("muted");
+  await admin.click("Unmute", problem("forsaken"));
+  await problem("forsaken").getByRole("button", { name: "Mute", exact: true }).waitFor();
+  await problem("forsaken").getByRole("link", { name: "Show why" }).click();
+  await admin.see("1,000 No consumer", why());
   await call("DELETE", "queues/forsaken");
   await call("DELETE", "clients/absent");
+});
+
+test("one customer's hung task is found from the overview and resolved, while the others' jobs flow", async (context) => {
+  await page.setViewportSize({ width: 1366, height: 800 });
+  context.after(() => page.setViewportSize({ width: 1440, height: 900 }));
+  const sent = orders("acme", 1, 12);
+  let isSending = true;
+  const sending = (async () => {
+    for (let order = 100; isSending; order++) {
+      const customer = ["globex", "initech", "umbrella"][order % 3];
+      sent.push(...orders(customer, order, order));
+      await Promise.all([render(customer, sent.slice(-1)), sleep(200)]);
+    }
+  })();
+  const stopSending = () => {
+    isSending = false;
+    return sending;
+  };
+  context.after(stopSending);
+  async function othersFlow() {
+    const before = renderer.done.length;
+    await eventually(() => renderer.done.length >= before + 3, true);
+  }
+
+  await reported("renders", "job_stuck");
+  await othersFlow();
+  await admin.go("", "Overview");
+  await admin.see("Work degraded", verdict());
+  await problem("renders").getByText("What to do").click();
+  await admin.see("restante job requeue renders", problem("renders"));
+  await admin.capture("1-overview");
+  await problem("renders").getByRole("link", { name: "renders" }).click();
+  await admin.see("acme", why());
+  await admin.see("10 Behind its group", why());
+  await admin.figure("Consumers", "1");
+  await eventually(() => page.getByRole("table", { name: "Consumers" }).locator("tbody tr").count(), 1);
+  await admin.capture("2-why");
+
+  // The count leads to the same jobs, five of which are visible without scrolling.
+  await why().getByRole("link", { name: "10 Behind its group" }).click();
+  await admin.see("10 jobs match");
+  await eventually(() => jobRows().locator(".labels a").allTextContents(), Array(10).fill("acme"));
+  await admin.capture("3-jobs");
+  const fifth = await jobRows().nth(4).boundingBox();
+  assert.ok(fifth.y + fifth.height <= 800 && (await page.evaluate(() => scrollY)) === 0, JSON.stringify(fifth));
+
+  await jobRows().first().getByRole("link", { name: "render_invoice" }).click();
+  await why().waitFor();
+  await admin.capture("4-blocked-job");
+  await why().getByRole("link", { name: /^\d+$/ }).click();
+  await admin.see(/^In flight$/, page.locator(".page-header"));
+  await admin.click("Pause group", page.locator(".page-header"));
+  await admin.capture("5-pause");
+  await admin.confirm("Pause the group");
+  await admin.click("Requeue job", why());
+  await admin.see("no other job ends", admin.dialog);
+  await admin.capture("6-requeue");
+  await admin.confirm("Requeue the job");
+  await admin.see(/^Blocked$/, page.locator(".page-header"));
+
+  await admin.go("queues/renders/jobs?group=acme&state=in_flight", "renders");
+  await admin.act("Requeue all", "Requeue 1 job");
+  await admin.tab("Activity");
+  await admin.see("12 Paused", why());
+  await page.getByRole("list", { name: /problem/ }).waitFor({ state: "detached" });
+  await othersFlow();
+  await admin.capture("7-paused");
+
+  renderer.hangsFor = null;
+  await admin.click("Resume group", why());
+  await stopSending();
+  await eventually(() => renderer.done.toSorted(), sent.toSorted());
+  const { counters } = await stats("renders");
+  assert.deepEqual([counters.acked, counters.cancelled, counters.dead_lettered], [sent.length, 0, 0]);
+  await admin.figure("Backlog", "0");
+  await admin.capture("8-resolved");
+  await renderer.stop();
 });
 
 test("a family is retained, and searched by key", async () => {
@@ -394,7 +544,7 @@ test("a restricted user sees only what it may, until it is disabled", async () =
   await ann.logIn({ User: "ann", Password: PASSWORD });
   await ann.see("consume queue:audit");
   const links = await ann.page.getByRole("navigation", { name: "Main" }).getByRole("link").allTextContents();
-  assert.deepEqual(links, ["Overview", "Queues", "Jobs", "Schedules", "Topics", "Clients", "AMQP", "MQTT", "Usage", "Quotas", "API reference"]);
+  assert.deepEqual(links, ["Overview", "Queues", "Jobs", "Workers", "Schedules", "Topics", "Clients", "AMQP", "MQTT", "Usage", "Quotas", "API reference"]);
   await ann.go("quotas", "Quotas");
   await ann.row("default").waitFor();
   await ann.go("queues", "Queues");
@@ -486,7 +636,8 @@ test("MQTT sessions and retained messages are browsed and deleted", async () => 
 test("no page is wider than a phone, whatever the names are", async () => {
   const hostile = encodeURIComponent(HOSTILE);
   await api("PUT", `queues/${hostile}`);
-  const { outcomes } = await send({ queue: HOSTILE }, [HOSTILE], { key: HOSTILE, headers: { task: HOSTILE } });
+  const { outcomes } = await send({ queue: HOSTILE }, [HOSTILE], { key: HOSTILE, group: HOSTILE, headers: { task: HOSTILE } });
+  await api("PUT", `queues/${hostile}/pauses?group=${hostile}`);
   await api("PUT", `schedules/${hostile}`, { cron: "0 0 29 2 *", to: { queue: HOSTILE }, payload: HOSTILE });
   await api("PUT", `exchanges/${hostile}`, { type: "direct" });
   await api("POST", "bindings", { source: HOSTILE, target: HOSTILE, key: HOSTILE });
@@ -495,6 +646,8 @@ test("no page is wider than a phone, whatever the names are", async () => {
     ["", "Overview"],
     ["queues", "Queues"],
     ["jobs", "Jobs"],
+    ["jobs?text=onerror", "Jobs"],
+    ["workers", "Workers"],
     [`jobs/${outcomes[0].message_id}`, HOSTILE],
     ["schedules", "Schedules"],
     [`schedules/${hostile}`, HOSTILE],
@@ -514,7 +667,7 @@ test("no page is wider than a phone, whatever the names are", async () => {
     ["access/tokens", "Access"],
     ...tabs("topics", "orders.new", "orders.new", ["activity", "messages", "settings"]),
     ...tabs("clients", "bob", "bob", ["messages", "activity", "subscriptions", "settings"]),
-    ...tabs("queues", hostile, HOSTILE, ["activity", "jobs", "tasks", "settings", "messages"]),
+    ...tabs("queues", hostile, HOSTILE, ["activity", "jobs", "failures", "tasks", "settings", "messages"]),
   ];
   const overflow = () =>
     page.evaluate(() =>
@@ -579,7 +732,7 @@ test("a server is drained and undrained", async () => {
 
 test("the console reports the leader's death and keeps working, and explains a lost quorum", async () => {
   await admin.go("", "Overview");
-  await admin.see("Cluster healthy", verdict());
+  await admin.see(SERVERS_HEALTHY, verdict());
   let leader;
   await eventually(async () => Boolean(({ leader } = await api("GET", "cluster")).leader), true);
   await cluster.kill(leader);
@@ -600,16 +753,25 @@ test("the console reports the leader's death and keeps working, and explains a l
   await admin.load(BASE, verdict().getByText("Cluster unavailable"));
   await cluster.heal();
   await page.getByRole("heading", { name: "Overview" }).waitFor();
-  await admin.see("Cluster healthy", verdict());
+  await admin.see(SERVERS_HEALTHY, verdict());
 });
 
-test("a stuck consumer is named on the overview and marked in its queue", async () => {
-  await admin.go("", "Overview");
-  await admin.see(/invoices has a consumer that has acked nothing for/, verdict());
-  await admin.see(/biller on 127\.0\.0\.\d, pid 7 holds 2 messages/, verdict());
-  await verdict().getByRole("link", { name: "invoices" }).click();
-  await admin.figure("Consumers", "1");
-  await admin.see(/Stuck for/, page.getByRole("table", { name: "Consumers" }));
+test("a stuck worker is listed first and disconnected, and its queue gets a timeout", async () => {
+  await admin.go("queues", "Queues");
+  await admin.see("Job stuck", admin.row("invoices").locator("td.wide"));
+  await admin.capture("queues");
+  await admin.go("workers", "Workers");
+  await admin.see(/biller.*pid 7.*invoices.*No ack for/s, page.locator("tbody tr").first());
+  await admin.capture("workers");
+  await admin.click("Disconnect", admin.row("biller"));
+  await admin.see("requeues the 2 jobs that it holds", admin.dialog);
+  await admin.confirm("Disconnect the worker");
+  await admin.go("queues/invoices/jobs?state=in_flight", "invoices");
+  await eventually(() => jobRows().filter({ hasText: "Stopping" }).count(), 2);
+  await admin.tab("Settings");
+  await admin.act("Edit settings", "Save", { "Job timeout": "10m", "Keep cancelled jobs for": "2h" });
+  const { job_timeout_ms, cancelled_ttl_ms } = (await api("GET", "queues/invoices")).settings;
+  assert.deepEqual([job_timeout_ms, cancelled_ttl_ms], [600_000, 7_200_000]);
 });
 
 test("logging out ends the session", async () => {

@@ -6,7 +6,7 @@ import { inspect, isDeepStrictEqual } from "node:util";
 import { chromium } from "playwright-core";
 import { Cluster, TIMEOUT_MS, until } from "../../harness/harness.mjs";
 
-const { CHROMIUM, PROXY_URL, SERVERS, WORK } = process.env;
+const { CHROMIUM, PROXY_URL, SCREENSHOTS, SERVERS, WORK } = process.env;
 
 export const BASE = `${PROXY_URL}/mq/`;
 export const TOKEN = readFileSync(`${WORK}/cluster/admin.toml`, "utf8").match(/rst_\w+/)[0];
@@ -148,6 +148,13 @@ export class Window {
   /** Waits until the message browser lists these payloads. */
   messages = (payloads) => eventually(() => this.page.locator(".summary code").allTextContents(), payloads);
 
+  /** Saves a screenshot once the page has loaded, if `SCREENSHOTS` names a folder. */
+  async capture(name) {
+    if (!SCREENSHOTS) return;
+    await eventually(() => this.page.locator(".loading, .toast").count(), 0);
+    await this.page.screenshot({ path: `${SCREENSHOTS}/${name}.png` });
+  }
+
   openMessage = (text) => this.page.locator(".summary").filter({ hasText: text }).click();
 
   /** Sets form fields by their labels. */
@@ -193,7 +200,7 @@ export class Window {
       if (text === "closed") return;
       if (text.includes("may have taken effect")) continue;
       assert.ok(isRepeated, text);
-      return this.click("Cancel", this.dialog);
+      return this.dialog.locator(".cancel").click();
     }
   }
 }

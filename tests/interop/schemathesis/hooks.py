@@ -68,13 +68,13 @@ def fix_relations(message, are_allowed):
 def fix_filter(conditions, has_action):
     """Gives a filter of jobs a period that is not empty, texts of at most 256 bytes, and a state that its action changes."""
     keep_first(conditions, ("since", "until"))
-    for name in ("error", "text"):
+    for name in ("error", "text", "group", "key"):
         if conditions.get(name):
             conditions[name] = conditions[name][:64]
     if conditions.get("states"):
-        conditions["states"] = [state for state in conditions["states"] if state != "forgotten"] + ["retrying"]
+        conditions["states"] = [state for state in conditions["states"] if state != "forgotten"] + ["retrying", "in_flight"]
     if has_action and conditions.get("state"):
-        conditions["state"] += ",retrying"
+        conditions["state"] += ",retrying,in_flight"
 
 
 def protect(case):
@@ -116,6 +116,9 @@ def before_call(_context, case, _kwargs):
     keep_first(query, ("delay_ms", "deliver_at"))
     keep_first(query, DESTINATIONS)
     keep_first(query, STARTS)
+    if case.path.endswith("/pauses"):
+        query.setdefault("group", "acme")
+        keep_first(query, ("task", "group"))
     if case.path == "/v1/history":
         keep_first(query, ("scope", "queue", "topic", "client"))
     fix_unique_parameters(query, "queue" in query or case.path.startswith("/v1/queues/"))

@@ -27,6 +27,8 @@ def create_objects(cluster):
     for command in [
         "queue create jobs --max-messages 1",
         "queue create mail",
+        "queue create failing --max-attempts 1",
+        "queue send failing bad",
         "exchange declare events --type fanout",
         "topic retain orders --max-messages 1000",
         "cursor move orders billing earliest",
@@ -34,6 +36,8 @@ def create_objects(cluster):
         "register ann --if-not-exists",
     ]:
         wait_until(f"`restante {command}` succeeds", lambda: cluster.succeeds(*command.split()))
+    # Its dead letter is a problem, so that `restante_problems` has a series with that code.
+    cluster.run("work", "failing", "--count", 1, "--", "false", check=False)
 
 
 def start_prometheus(stack, cluster):

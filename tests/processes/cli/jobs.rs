@@ -165,7 +165,7 @@ fn cancelling_a_job_terminates_its_program_and_the_worker_continues() {
     wait_for("the child to die", || (!is_alive(child)).then_some(()));
     cli(&cluster, "queue send jobs --wait quick").ok();
     let stderr = stop(working);
-    assert!(stderr.ends_with("1 job acked, 0 failed, 1 cancelled\n"), "{stderr}");
+    assert!(stderr.ends_with("1 job acked, 0 failed, 1 stopped\n"), "{stderr}");
 }
 
 #[test]

@@ -88,6 +88,8 @@ fn every_resource_is_printed_as_http_returns_it() {
         ("queue show jobs", get("/queues/jobs")),
         ("queue show orders", declared),
         ("queue consumers jobs", get("/queues/jobs/consumers")),
+        ("worker list", get("/workers")),
+        ("why --inbox bob", get("/clients/bob/inbox/why")),
         ("queue subscriptions jobs", get("/queues/jobs/subscriptions")),
         ("queue peek jobs.dlq", dead["messages"][0].take()),
         (&format!("job show jobs {id}"), get(&format!("/queues/jobs/jobs/{id}"))),

@@ -101,7 +101,7 @@ fn queues_are_created_changed_inspected_and_deleted() {
     assert!(cli(&cluster, "queue list").ok().contains("jobs (paused)"));
     cli(&cluster, "queue resume jobs").ok();
     assert_eq!(cli(&cluster, "queue purge jobs --yes").ok(), "purged 2 messages from queue jobs\n");
-    assert!(cli(&cluster, "queue show jobs").ok().contains("3 received, 3 purged"));
+    assert!(cli(&cluster, "queue show jobs").ok().contains("3 received = 0 held + 3 purged"));
     cli(&cluster, "queue delete jobs --yes").ok();
     assert_eq!(cli(&cluster, "delayed list").ok(), "no delayed messages\n");
     cli(&cluster, "queue create jobs").ok();

@@ -7,7 +7,9 @@ use std::os::unix::net::UnixStream;
 use crate::support::process::ClusterProcess;
 use crate::support::{Ran, free_ports, is_alive, restante, run, run_briefly, signal, wait_for};
 
-const COMMANDS: [&str; 32] = [
+const COMMANDS: [&str; 34] = [
+    "why",
+    "worker",
     "exchange",
     "binding",
     "amqp",

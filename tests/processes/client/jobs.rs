@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use restante_client::{
     Address, Client, ConsumeOptions, Error, ErrorCode, Interruption, Job, JobContext, JobState, LeaseStatus, Message,
-    Outgoing, Queue, QueueLimit, QueueOptions, RateLimit, Recipients, RetentionOptions, Schedule, Slot, Start, Timing,
-    TopicEvent, Verdict, Worker, WorkerOptions,
+    Outgoing, Queue, QueueLimit, QueueOptions, RateLimit, Recipients, RetentionOptions, RetryObstacle, Schedule, Slot,
+    Start, Timing, TopicEvent, Verdict, Worker, WorkerOptions,
 };
 
 use crate::support::Cluster;
@@ -28,6 +28,36 @@ async fn created(client: &Client, queue: &str, options: impl FnOnce(QueueOptions
 
 async fn next_work(worker: &Worker) -> (Job, Slot) {
     within("a job", worker.next()).await.expect("the worker is running").expect("a job")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_drops_a_hung_handler_after_a_requeue_and_after_a_disconnect() {
+    let cluster = single_server(&[]);
+    let client = registered(&cluster, &[]).await;
+    let jobs = created(&client, "jobs", |options| options.lease(HOUR)).await;
+    let job = jobs.job(jobs.send("x").await.unwrap().id);
+    let worker = client.worker(["jobs"], WorkerOptions::new(1).stop_timeout(MILLISECOND)).await.unwrap();
+    let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
+    let running = tokio::spawn({
+        let worker = worker.clone();
+        let mut runs = 0;
+        let handler = move |_| {
+            runs += 1;
+            started.send(()).unwrap();
+            async move { if runs < 3 { std::future::pending().await } else { Ok::<_, Error>(Verdict::complete("done")) } }
+        };
+        async move { worker.run(handler).await }
+    });
+    within("the first run", starts.recv()).await;
+    let obstacle = RetryObstacle::Running;
+    assert_eq!(job.retry_checked().await, Err(Error::NotRetried { id: job.id(), obstacle }));
+    assert_eq!(job.requeue().await, Ok(true));
+    within("the second run", starts.recv()).await;
+    assert_eq!(jobs.disconnect(client.workers().await.unwrap().consumers[0].1.id).await, Ok(1));
+    assert_eq!(within("the result", job.result()).await.unwrap(), "done");
+    assert_eq!(job.info().await.unwrap().attempts, 0);
+    worker.stop();
+    within("the worker", running).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -258,7 +258,7 @@ fn blocked_schedule_is_a_warning_until_it_sends_again() {
     api.put("/schedules/tick", json!({ "every_ms": 1000, "to": { "queue": "jobs" } }), 201);
     let is_blocked = || api.get("/schedules/tick")["status"]["blocked"]["code"] == "queue_full";
     wait_for("the schedule to block", || is_blocked().then_some(()));
-    assert_eq!(problem_codes(&api), json!(["schedule_blocked"]));
+    assert_eq!(problem_codes(&api), json!(["schedule_blocked", "queue_full"]));
     let cluster = api.get("/cluster");
     assert_eq!((&cluster["health"], &cluster["problems"][0]["severity"]), (&json!("healthy"), &json!("warning")));
     assert_eq!(api.get("/status/namespace")["health"], "degraded");

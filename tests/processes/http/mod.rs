@@ -3,6 +3,7 @@
 pub(super) mod api;
 pub(super) mod auth;
 pub(super) mod inbox;
+mod incidents;
 mod jobs;
 mod payloads;
 mod queue_socket;

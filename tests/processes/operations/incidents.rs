@@ -77,7 +77,7 @@ fn one_address_shows_and_drains_every_server() {
     // A drained server answers too, and a drain is no reason for alarm.
     let is_drained = |view: &Value| view["health"] == "healthy" && row(view, "c")["state"] == "drained";
     let view = wait_for_view(&cluster.address(2), "the drain", is_drained);
-    assert_eq!(view["headline"], "all 3 servers are up; c is drained");
+    assert_eq!(view["headline"], "all 3 servers are up; c is drained; no work is stuck");
     assert_eq!(ask(&cluster.address(2), "GET", "/health/serving", None).status, 503);
 }
 

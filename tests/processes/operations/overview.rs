@@ -60,10 +60,10 @@ fn overview_shows_the_backlog_and_who_is_stuck() {
     api.post("/clients/bob/inbox/consumer", json!({ "prefetch": 1 }), 200);
     assert_eq!(api.get("/clients/bob/inbox")["in_flight"], 1);
 
-    wait_for("top to name the stuck queues", || {
+    wait_for("top to name the reasons", || {
         let shown = cluster.run(&["top", "--once", "--interval", "100ms"]).ok();
         let has = |queue: &str, why: &str| shown.lines().any(|row| row.starts_with(queue) && row.contains(why));
-        (has("Mail", "paused") && has("video", "consumer stalled")).then_some(())
+        (has("Mail", "paused") && has("video", "all_busy")).then_some(())
     });
 }
 

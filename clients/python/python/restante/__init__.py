@@ -47,6 +47,7 @@ from ._errors import (
     TlsError,
     UnreachableError,
 )
+from ._explanation import Advice, Explanation, Wait, WaitReason, WaitStep
 from ._jobs import (
     Attempt,
     Dependency,
@@ -102,12 +103,14 @@ from ._types import (
     Missed,
     MissedPolicy,
     Moved,
+    Mute,
     NamespaceInfo,
     NamespaceQuotas,
     NewToken,
     ObjectOwner,
     Overflow,
     OverlapPolicy,
+    PauseTarget,
     Poller,
     PresenceChange,
     PublishAck,
@@ -143,6 +146,7 @@ from ._types import (
     UserInfo,
     WhenFull,
     WorkerOptions,
+    Workers,
 )
 
 if TYPE_CHECKING:
@@ -162,6 +166,7 @@ __all__ = [
     "Access",
     "Address",
     "Admin",
+    "Advice",
     "AlreadyExistsError",
     "Attempt",
     "AuthenticationError",
@@ -191,6 +196,7 @@ __all__ = [
     "DiskStatus",
     "Duration",
     "Durations",
+    "Explanation",
     "FencedError",
     "ForkError",
     "Identity",
@@ -226,6 +232,7 @@ __all__ = [
     "Missed",
     "MissedPolicy",
     "Moved",
+    "Mute",
     "NamespaceInfo",
     "NamespaceQuotas",
     "NewToken",
@@ -236,6 +243,7 @@ __all__ = [
     "OutcomeUnknownError",
     "Overflow",
     "OverlapPolicy",
+    "PauseTarget",
     "Payload",
     "Pending",
     "PermanentFailure",
@@ -297,9 +305,13 @@ __all__ = [
     "TrackedSend",
     "UnreachableError",
     "UserInfo",
+    "Wait",
     "WaitProgress",
+    "WaitReason",
+    "WaitStep",
     "WhenFull",
     "Worker",
     "WorkerOptions",
+    "Workers",
     "connect",
 ]

@@ -6,9 +6,11 @@ from datetime import datetime, timedelta
 from typing import Annotated, Any, Literal, Protocol, TypeAlias, TypedDict
 
 from . import _native
+from ._decode import hexadecimal
+from ._explanation import WaitReason
 from ._types import Duration, JobInfo, JobResult, JobState
 
-JobAction: TypeAlias = Literal["retry", "cancel", "delete", "run_now"]
+JobAction: TypeAlias = Literal["retry", "requeue", "cancel", "delete", "run_now"]
 """What a bulk action does to each job. See the method of `JobHandle` with that name."""
 
 OnFailure: TypeAlias = Literal["wait", "fail", "run"]
@@ -66,7 +68,8 @@ class JobFilter(TypedDict, total=False):
     """The conditions of a search or a bulk action, which a job must all meet."""
 
     state: JobState | Iterable[JobState] | None
-    """One or more states. Apart from dead letters, ended jobs are found only while the queue keeps their results."""
+    """One or more states. Acked and expired jobs are found only while the queue keeps their results. A bulk action
+    changes cancelled jobs only if this names that state."""
     task: str | None
     """The task's name."""
     since: datetime | None
@@ -77,6 +80,15 @@ class JobFilter(TypedDict, total=False):
     """Text in the last error, or a `JobCount.error`. Case is ignored."""
     text: str | None
     """Text in the payload, likewise. An ended job keeps only its first KiB."""
+    group: str | None
+    """The group. Like the conditions below, it matches no job that the queue has only a record of."""
+    key: str | None
+    """The ordering key."""
+    unique_key: str | None
+    """A `JobDetails.unique_key`, which is a hash."""
+    priority: int | None
+    reason: WaitReason | None
+    """The reason for which the job waits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +134,20 @@ class JobDetails(JobInfo):
     """The first 100 jobs that depend on it."""
     replaced_by: int | None
     """The id of the debounced job for which it was cancelled."""
+    reason: WaitReason | None
+    """Why it waits, if it does."""
+    cause: str | None
+    """The `WaitStep.cause` behind that, or `"running"` or `"stopping"`."""
+    priority: int | None
+    """This and the next three are `None` if its queue has only a record of the job."""
+    group: str | None
+    key: str | None
+    unique_key: Annotated[str | None, lambda data: hexadecimal(data["unique_key"], 32)]
+    """The hash of its unique key, while it holds or waits for that key."""
+    retry_until: datetime | None
+    """Until when it can be retried, if it is cancelled and its queue keeps it."""
+    affected: int
+    """How many other jobs a cancel would end too, or a retry would bring back, up to 1,000. 0 in a search."""
 
 
 @dataclass(frozen=True, slots=True)

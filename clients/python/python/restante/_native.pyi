@@ -195,6 +195,7 @@ class Delivery:
     history: dict[str, Any] | None
     queue: str
     settled: bool
+    progress_reports: int
     interruption: Interruption | None
     def header(self, name: str) -> str | None: ...
     def interrupted(self) -> Operation[Interruption]: ...

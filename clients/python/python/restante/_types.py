@@ -33,15 +33,20 @@ JobState: TypeAlias = Literal[
 ]
 """Where a job is, or how it ended.
 
-A `"waiting"` job waits for its dependencies, and a `"blocked"` one for an earlier job with its key or for the limit of
-its group. A `"retrying"` one has failed or was postponed. An `"acked"` one has succeeded. A `"forgotten"` one has left
-no record: the queue has no `result_ttl`, that time is over, or the job was dropped, purged or redriven.
+A `"waiting"` job waits for its dependencies, and a `"blocked"` one for an earlier job with its key, for the limit of
+its group, or for a pause of its task or group. A `"retrying"` one has failed or was postponed. An `"acked"` one has
+succeeded. A `"forgotten"` one has left no record: the queue has no `result_ttl`, that time is over, or the job was
+dropped, purged or redriven.
 """
 
 ENDED_STATES: Final[tuple[JobState, ...]] = ("acked", "dead_lettered", "cancelled", "expired", "forgotten")
 
 Interruption: TypeAlias = Literal["lease_lost", "cancelled", "timed_out", "shutdown"]
-"""Why a handler should stop. Unless the lease was lost, a worker keeps it until the handler has ended."""
+"""Why a handler should stop. Unless the lease was lost, a worker keeps it until the handler has ended.
+
+`"cancelled"` means that the cluster has ended the attempt: by a cancel, a requeue, the queue's `job_timeout`, or a
+disconnect of the worker. Only a cancel ends the job too.
+"""
 
 MissedPolicy: TypeAlias = Literal["latest", "all", "skip"]
 """Which of a schedule's missed occurrences are sent: the latest, all of them in order, or none."""
@@ -206,6 +211,10 @@ class QueueOptions(RetryOptions, total=False):
     """Whether each user has its own unique keys, so that the calls of two users never merge. Default: `False`."""
     drop_oldest_results: bool
     """Whether the queue deletes its oldest results at `max_result_bytes`, instead of stopping. Default: `False`."""
+    job_timeout: Duration | None
+    """An attempt that runs for this long fails, and its worker is told to stop it. Default: no limit."""
+    cancelled_ttl: Duration | None
+    """How long the queue keeps a cancelled job, so that it can be retried. Default: one hour."""
 
 
 class RetentionOptions(TypedDict, total=False):
@@ -335,7 +344,7 @@ class JobInfo:
 
     @property
     def ended(self) -> bool:
-        """Whether the job has left its queue. Only a redrive brings it back."""
+        """Whether the job has left its queue. Only a retry or a redrive brings it back."""
         return self.state in ENDED_STATES
 
 
@@ -524,6 +533,8 @@ class Counters:
     skipped: int
     cancelled: int
     replaced: int
+    merged: int
+    unroutable: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -542,7 +553,7 @@ class Stats:
     in_flight: int
     """Leased, or within the prefetch of an inbox's consumer."""
     blocked: int
-    """Waiting for an earlier message with the same key, or for the concurrency limit of their group."""
+    """Waiting for an earlier message with the same key, for their group's limit, or for a pause of a task or group."""
     retrying: int
     delayed: int
     bytes: int
@@ -601,6 +612,32 @@ class QueueSettings:
     default_task: str | None
     unique_per_user: bool
     drop_oldest_results: bool
+    job_timeout: timedelta | None
+    cancelled_ttl: timedelta | None
+
+
+@dataclass(frozen=True, slots=True)
+class PauseTarget:
+    """A task or a group whose jobs are paused in one queue."""
+
+    kind: Literal["task", "group"]
+    name: str
+
+    @classmethod
+    def _decode(cls, data: Any) -> Self:
+        kind: Any
+        kind, name = variant(data)
+        return cls(kind, name)
+
+
+@dataclass(frozen=True, slots=True)
+class Mute:
+    """A problem of a queue that is muted."""
+
+    problem: str
+    """Its code, such as `"no_consumer"`."""
+    remaining: timedelta | None
+    """The time until the mute ends, or `None` if it lasts until it is removed."""
 
 
 def _label(name: str) -> Any:
@@ -653,6 +690,12 @@ class QueueInfo:
     """How many of `stats.delayed` wait for other jobs."""
     paused_for: timedelta | None
     """The time until it leases again, if it is paused for a time."""
+    pauses: list[PauseTarget]
+    paused_jobs: int
+    """How many of `stats.blocked` wait for one of the `pauses`."""
+    mutes: list[Mute]
+    cancelled_jobs: int
+    """The number of cancelled jobs that it keeps for a retry."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -669,6 +712,16 @@ class ConsumerInfo:
     delivered: int
     stalled: timedelta
     """How long it has held leases without acking or nacking one."""
+
+
+@dataclass(frozen=True, slots=True)
+class Workers:
+    """The workers of all queues, each with the name of its queue. A process has one consumer for each of its queues."""
+
+    consumers: list[tuple[str, ConsumerInfo]]
+    """Sorted by queue, and then from the oldest."""
+    pollers: list[tuple[str, Poller]]
+    """The workers that poll over HTTP and hold no lease."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -959,3 +1012,5 @@ class NamespaceInfo:
     users: int
     crosses_topics: bool
     """Whether its topics and the bindings of the exchange `amq.topic` get each other's messages."""
+    unroutable: int
+    """Number of its publishes and dead letters that reached no inbox, queue or retained topic."""

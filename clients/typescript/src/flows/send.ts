@@ -4,6 +4,7 @@ import { type CallOptions, checkInteger, checkOneOf, checkOptions, show } from "
 import { abortable, ignore, onAbort } from "../async.js";
 import { FlowIncompleteError, hasCode, invalid, messageOf, RejectedError } from "../errors.js";
 import type { Context } from "../handle.js";
+import { JobHandle } from "../job-handle.js";
 import { type BatchMessage, FAILURE_POLICIES, type FailurePolicy, type JobRef } from "../jobs/relations.js";
 import { changeJobs } from "../jobs/search.js";
 import type { Declaration } from "../transport/declared-queues.js";
@@ -80,9 +81,20 @@ export async function sendFlow<Result>(
 function cancelWith(run: Run, flow: FlowHandle): void {
   const warn = (error: unknown) =>
     run.source.transport.warn(`${run.name} was cancelled, but cannot cancel its flow: ${messageOf(error)}`);
-  const cancel = () => run.interruption?.code === "cancelled" && flow.cancel().catch(warn);
+  const cancel = async () => {
+    if (run.interruption?.code === "cancelled" && (await hasEnded(run))) await flow.cancel().catch(warn);
+  };
   if (run.interruption) void cancel();
   else onAbort(run.signal, cancel);
+}
+
+/** A requeued job is interrupted like a cancelled one, but its next attempt returns the same flow. */
+function hasEnded({ source, lease }: Run): Promise<boolean> {
+  const job = new JobHandle(source.transport, source.consumer.queue, lease.message.message_id, ignore);
+  return job.info().then(
+    ({ ended }) => ended,
+    () => true,
+  );
 }
 
 /** Returns the key for the next flow of an attempt. The time is part of it, because a restore can repeat an id. */

@@ -161,6 +161,13 @@ export interface components {
              */
             address: string;
         };
+        /** @description One thing that an operator can do. */
+        Advice: {
+            /** @description What it achieves: one sentence without a full stop. */
+            text: string;
+            /** @description The shell command that does it, if there is one. Words in capitals are to be replaced. No command discards a message. */
+            command?: string | null;
+        };
         /**
          * @description The scope of a broadcast.
          * @enum {string}
@@ -464,7 +471,7 @@ export interface components {
             changed: number;
             /**
              * Format: int64
-             * @description Number of jobs that are unknown or in another state, that have failed for their dependencies, or whose queue is full.
+             * @description Number of jobs that are unknown or in another state, that have failed for their dependencies, that are no longer kept, or whose queue is full.
              */
             skipped: number;
             /** @description The `cursor` of the next step, unless the action is complete. */
@@ -584,13 +591,15 @@ export interface components {
         /** @description The state of the whole cluster, which the responding server has gathered from the others. */
         Cluster: {
             /**
-             * @description `healthy`; `degraded` if there is a problem of severity `warning` or higher, except one of a single namespace or
-             *     user; `unavailable` if no server accepts sends.
+             * @description The verdict on the servers: `healthy`; `degraded` if there is a problem of severity `warning` or higher, except one of a
+             *     single namespace, user or queue; `unavailable` if no server accepts sends.
              */
             health: string;
-            /** @description One sentence that explains the health. */
+            /** @description The verdict on the work: `healthy`, or `degraded` if a namespace, a user or a queue has a problem of severity `warning`. */
+            work_health: string;
+            /** @description One sentence about the servers and the work, the worse of the two first. */
             headline: string;
-            /** @description Current problems, the most severe first. */
+            /** @description Current problems, the most severe first and the muted ones last. */
             problems: components["schemas"]["ClusterProblem"][];
             /** @description The responding server's name. */
             answered_by: string;
@@ -723,6 +732,12 @@ export interface components {
             message: string;
             /** @description What an operator should do, in whole sentences. */
             action: string;
+            /** @description The namespace concerned, if it is a problem of work and not of servers. */
+            namespace?: string | null;
+            /** @description The queue concerned, if the problem is one of a queue. Such a problem can be muted. */
+            queue?: string | null;
+            /** @description Whether an operator has muted it. Its severity is then `info`. */
+            muted?: boolean;
         };
         /** @description A server of the cluster. What only the server itself knows is null if it has not reported. */
         ClusterServer: {
@@ -1356,6 +1371,113 @@ export interface components {
             /** @description Number of quarantined copies of damaged data on the disk. */
             quarantined: number;
         };
+        /** @description What a publish would do now. It names only what the caller may monitor, and cuts names and keys to 255 bytes. */
+        DryRun: {
+            /** @description One sentence about the outcome. */
+            summary: string;
+            /** @description The `code` of the error with which the publish would be rejected. No target would get the message then. */
+            rejection: string | null;
+            /** @description Whether the message has no target at all, not even a hidden one. */
+            unroutable: boolean;
+            /** @description The first 100 targets. Those that would not take the message come first. */
+            targets: components["schemas"]["DryRunTarget"][];
+            /**
+             * Format: int32
+             * @description Number of further targets that the caller may monitor.
+             */
+            more_targets: number;
+            /**
+             * Format: int32
+             * @description Number of targets that the caller may not monitor, or null if the caller may not publish.
+             */
+            hidden_targets: number | null;
+            /** @description The first 100 routes that match. */
+            routes: components["schemas"]["DryRunRoute"][];
+            /** @description The 10 routes that are nearest to matching, the nearest first. */
+            misses: components["schemas"]["DryRunRoute"][];
+        };
+        /**
+         * @description What would happen to the copy for one target.
+         * @enum {string}
+         */
+        DryRunFate: "blocks_publisher" | "skipped_full" | "skipped_share" | "suspended" | "dead_lettered" | "delivered" | "retained";
+        /** @description Where a route leads. */
+        DryRunPlace: {
+            /** @description Its kind. */
+            kind: components["schemas"]["DryRunPlaceKind"];
+            /** @description Its name. That of the default exchange is empty. */
+            name: string;
+        };
+        /**
+         * @description The kind of a `DryRunPlace`.
+         * @enum {string}
+         */
+        DryRunPlaceKind: "queue" | "inbox" | "topic" | "exchange";
+        /**
+         * @description A message that is routed but not published. Give either `topic` or `exchange`.
+         * @example {
+         *       "topic": "orders.eu"
+         *     }
+         */
+        DryRunRequest: {
+            /** @description The topic, which need not exist. */
+            topic?: string | null;
+            /** @description The exchange. */
+            exchange?: string | null;
+            /** @description The routing key for an exchange, of at most 255 bytes. Empty by default. */
+            routing_key?: string | null;
+            /** @description The message's headers. */
+            headers?: {
+                [key: string]: string;
+            } | null;
+            /**
+             * Format: int32
+             * @description The size of the payload, in bytes. Defaults to 0.
+             */
+            payload_bytes?: number | null;
+        };
+        /** @description A subscription, a binding or another way in which a message is passed on. */
+        DryRunRoute: {
+            /** @description Its kind. */
+            kind: components["schemas"]["DryRunRouteKind"];
+            /** @description The exchange at which it starts, or null if it starts at the topic. */
+            exchange: string | null;
+            /** @description The key of a binding, or the filter of a subscription or a retained topic. */
+            key: string;
+            /** @description Where it leads. */
+            to: components["schemas"]["DryRunPlace"];
+            /** @description What it would do. */
+            status: components["schemas"]["DryRunStatus"];
+            /** @description The arguments of a binding that the message's headers do not match. */
+            unmatched: {
+                [key: string]: unknown;
+            };
+            /** @description Names the route for a person. */
+            title: string;
+            /** @description Describes the status for a person. */
+            text: string;
+        };
+        /**
+         * @description The kind of a `DryRunRoute`.
+         * @enum {string}
+         */
+        DryRunRouteKind: "crossing" | "alternate" | "binding" | "subscription" | "retention";
+        /**
+         * @description What a route would do with the message.
+         * @enum {string}
+         */
+        DryRunStatus: "followed" | "no_such_exchange" | "offline" | "unreadable" | "system_topic" | "suspended" | "crossing_off" | "crossing_denied" | "key_mismatch" | "pattern_mismatch" | "header_mismatch";
+        /** @description An inbox, a queue or a retained topic that a publish would reach. */
+        DryRunTarget: {
+            /** @description The target. */
+            place: components["schemas"]["DryRunPlace"];
+            /** @description What would happen to its copy. */
+            fate: components["schemas"]["DryRunFate"];
+            /** @description Whether it is an offline MQTT session, or a shared subscription whose members are all offline. */
+            offline: boolean;
+            /** @description Describes the fate for a person. */
+            text: string;
+        };
         /** @description A histogram of durations. */
         Durations: {
             /**
@@ -1437,6 +1559,32 @@ export interface components {
             exchanges: components["schemas"]["Exchange"][];
             /** @description Whether more follow. */
             more: boolean;
+        };
+        /** @description The messages that have one cause. */
+        ExplainedWait: {
+            reason?: components["schemas"]["WaitReason"] | null;
+            /**
+             * Format: int64
+             * @description Their number.
+             */
+            messages: number;
+            /**
+             * @description The first step has their cause, with one of them as an example where that helps. Each further step explains what the one
+             *     before it waits for, and the last is the root. The middle of a long chain is left out.
+             */
+            steps: components["schemas"]["WaitStep"][];
+            /** @description What ends the wait at its root, the best first. Empty if there is nothing to do. */
+            advice: components["schemas"]["Advice"][];
+        };
+        /** @description Why the messages of a queue or an inbox wait, or why one job does. */
+        Explanation: {
+            /** @description One item for each cause that some message has, including that of the running jobs. For a job, there is exactly one. */
+            waits: components["schemas"]["ExplainedWait"][];
+            /**
+             * @description Whether the queue has more blocked or delayed jobs than one request examines. The total is still exact, but the jobs that
+             *     were not examined count for the most likely cause.
+             */
+            is_estimate: boolean;
         };
         /**
          * @description A request to extend a lease.
@@ -1760,12 +1908,36 @@ export interface components {
              * @description The debounced job for which it was cancelled.
              */
             replaced_by?: number | null;
+            reason?: components["schemas"]["WaitReason"] | null;
+            cause?: components["schemas"]["WaitCause"] | null;
+            /**
+             * Format: int32
+             * @description Its priority. This and the next three are missing if its queue has only a record of the job.
+             */
+            priority?: number | null;
+            /** @description The first 256 bytes of its group. */
+            group?: string | null;
+            /** @description The first 256 bytes of its ordering key. */
+            key?: string | null;
+            /** @description The hash of its unique key in hexadecimal, while it holds or waits for that key. The cluster does not store the key itself. */
+            unique_key?: string | null;
+            /**
+             * Format: date-time
+             * @description Until when it can be retried, in RFC 3339, if it is cancelled and its queue keeps it.
+             */
+            retry_until?: string | null;
+            /**
+             * Format: int32
+             * @description How many other jobs a cancel would end too, or a retry would bring back if it is cancelled. It counts up to 1000, in the queues
+             *     that the caller may use. Missing if there are none, and in a listing.
+             */
+            affected?: number | null;
         };
         /**
          * @description What to do with jobs.
          * @enum {string}
          */
-        JobAction: "retry" | "cancel" | "delete" | "run_now";
+        JobAction: "retry" | "cancel" | "delete" | "run_now" | "requeue";
         /**
          * @description One step of a bulk action. Give either `filter` or `jobs`.
          * @example {
@@ -1832,6 +2004,18 @@ export interface components {
             error?: string | null;
             /** @description Text in the payload, ignoring case. */
             text?: string | null;
+            /** @description The group. Like `key`, `unique_key` and `priority`, it matches no job that the queue has only a record of. */
+            group?: string | null;
+            /** @description The ordering key. */
+            key?: string | null;
+            /** @description The `unique_key` of a job, which is a hash. */
+            unique_key?: string | null;
+            /**
+             * Format: int64
+             * @description The priority.
+             */
+            priority?: number | null;
+            reason?: components["schemas"]["WaitReason"] | null;
         };
         /** @description A job in a queue of the caller's namespace. */
         JobRef: {
@@ -2053,7 +2237,7 @@ export interface components {
             dropped: number;
             /**
              * Format: int64
-             * @description Messages that were moved to the dead-letter queue.
+             * @description Messages that were moved to the dead-letter queue, or passed to the dead-letter exchange.
              */
             dead_lettered: number;
             /**
@@ -2068,7 +2252,7 @@ export interface components {
             purged: number;
             /**
              * Format: int64
-             * @description Publishes and broadcasts that were skipped because the destination was full.
+             * @description Publishes and broadcasts that were skipped because the destination was full, or its route was suspended.
              */
             skipped: number;
             /**
@@ -2081,6 +2265,16 @@ export interface components {
              * @description Messages of a retained topic that a later one with the same key replaced.
              */
             replaced: number;
+            /**
+             * Format: int64
+             * @description Unique jobs that were merged into an earlier job with the same key.
+             */
+            merged?: number;
+            /**
+             * Format: int64
+             * @description Publishes and dead letters that reached no inbox, queue or retained topic. Only the cluster's totals have any.
+             */
+            unroutable?: number;
         };
         /**
          * @description The state of a message in a queue.
@@ -2136,6 +2330,16 @@ export interface components {
             sessions: components["schemas"]["MqttSession"][];
             /** @description Whether more follow. */
             more: boolean;
+        };
+        /** @description A problem of a queue that an operator has muted. */
+        Mute: {
+            /** @description The kind of problem. */
+            problem: components["schemas"]["QueueProblem"];
+            /**
+             * Format: int64
+             * @description The milliseconds until the mute ends, or null if it lasts until it is removed.
+             */
+            remaining_ms?: number | null;
         };
         /**
          * @description What to do with a message that was not processed.
@@ -2235,6 +2439,11 @@ export interface components {
              *     in one from before release 0.4.
              */
             crosses_topics?: boolean;
+            /**
+             * Format: int64
+             * @description Number of its publishes and dead letters that reached no inbox, queue or retained topic. It is counted from feature level 4.
+             */
+            unroutable?: number;
         };
         /** @description A change to the limits of a namespace. `null` means no limit. Omitted fields keep their values. */
         NamespaceQuotaChanges: {
@@ -2280,7 +2489,7 @@ export interface components {
             health: string;
             /** @description One sentence that explains the health. */
             headline: string;
-            /** @description The limits that are at least 90% used, and whatever is suspended. */
+            /** @description The problems of its queues, inboxes and cursors, the limits that are at least 90% used, and whatever is suspended. */
             problems: components["schemas"]["ClusterProblem"][];
             /**
              * Format: int64
@@ -2526,6 +2735,14 @@ export interface components {
              * @description How long the queue leases nothing, in milliseconds.
              */
             duration_ms: number;
+        };
+        /** @description The jobs of a queue that a pause applies to. */
+        PauseTarget: {
+            /** @description The jobs of this task. The queue's default task stands for the jobs that name none. */
+            task: string;
+        } | {
+            /** @description The jobs of this group. */
+            group: string;
         };
         /** @description The result of a permission check. */
         PermissionCheck: {
@@ -2946,6 +3163,20 @@ export interface components {
              * @description The milliseconds until it leases again, if it is paused for a time.
              */
             paused_for_ms?: number | null;
+            /** @description The tasks and groups that are paused. */
+            pauses?: components["schemas"]["PauseTarget"][];
+            /**
+             * Format: int64
+             * @description How many of its blocked jobs wait for one of those pauses.
+             */
+            paused_jobs?: number;
+            /** @description Its problems that are muted. */
+            mutes?: components["schemas"]["Mute"][];
+            /**
+             * Format: int64
+             * @description Number of cancelled jobs that it keeps for a retry.
+             */
+            cancelled_jobs?: number;
         };
         /** @description A frame from the client of a queue's WebSocket. */
         QueueClientFrame: components["schemas"]["SettleFrame"] | components["schemas"]["PingFrame"] | components["schemas"]["DetachFrame"];
@@ -3038,6 +3269,11 @@ export interface components {
              */
             in_flight: number;
         };
+        /**
+         * @description A kind of problem that one queue can have. They are ordered from the worst.
+         * @enum {string}
+         */
+        QueueProblem: "queue_full" | "messages_skipped" | "job_stuck" | "no_consumer" | "messages_expired" | "workers_busy" | "results_full" | "jobs_failing" | "key_blocked" | "jobs_declined" | "dead_letters_waiting" | "dead_letters_high" | "dead_letters" | "jobs_suspected";
         /** @description A queue's backlog and consumers. */
         QueueRow: {
             /** @description The queue's name. */
@@ -3105,6 +3341,11 @@ export interface components {
              *     the limits of this queue.
              */
             dead_letter_percent: number;
+            /**
+             * Format: int64
+             * @description How many of `stats.delayed` wait for other jobs, and not for their time.
+             */
+            waiting: number;
             /**
              * Format: int64
              * @description Number of ended jobs whose record it keeps.
@@ -3242,6 +3483,17 @@ export interface components {
             drop_oldest_results: boolean;
             /**
              * Format: int64
+             * @description An attempt that has run for this long fails, and its worker is told to stop it. The job is retried once the worker
+             *     has confirmed that, or its lease has ended. It also applies to the attempts that are running. Unset by default.
+             */
+            job_timeout_ms?: number | null;
+            /**
+             * Format: int64
+             * @description How long the queue keeps a cancelled job, so that it can be retried. If unset, that is one hour.
+             */
+            cancelled_ttl_ms?: number | null;
+            /**
+             * Format: int64
              * @description The message is dead-lettered when this many attempts have failed. `null` retries without limit. With 1, a queue never
              *     starts a job twice: one that was running when its worker died or stopped is dead-lettered too.
              */
@@ -3356,6 +3608,16 @@ export interface components {
             unique_per_user?: boolean | null;
             /** @description Whether the queue deletes its oldest results when they reach `max_result_bytes`, instead of leasing nothing. It keeps each for at least a second, for the callers that wait for it, and for as long as another job needs it. Off by default. */
             drop_oldest_results?: boolean | null;
+            /**
+             * Format: int64
+             * @description An attempt that has run for this long fails, and its worker is told to stop it. The job is retried once the worker has confirmed that, or its lease has ended. It also applies to the attempts that are running. Unset by default. In milliseconds. Null unsets it.
+             */
+            job_timeout_ms?: number | null;
+            /**
+             * Format: int64
+             * @description How long the queue keeps a cancelled job, so that it can be retried. If unset, that is one hour. In milliseconds. Null unsets it.
+             */
+            cancelled_ttl_ms?: number | null;
         };
         /** @description A message in a queue, and its state. */
         QueuedMessage: components["schemas"]["Delivery"] & {
@@ -3689,6 +3951,14 @@ export interface components {
              * @description Number of messages that were removed.
              */
             removed: number;
+        };
+        /** @description The result of disconnecting a consumer. */
+        Requeued: {
+            /**
+             * Format: int64
+             * @description Number of jobs that the consumer held.
+             */
+            requeued: number;
         };
         /**
          * @description A kind of stored object. Deleting a user or a namespace removes its objects in this order.
@@ -4282,7 +4552,8 @@ export interface components {
             in_flight: number;
             /**
              * Format: int64
-             * @description Messages that wait for an earlier one with the same key, or for the concurrency limit of their group.
+             * @description Messages that wait for an earlier one with the same key, for the concurrency limit of their group, or for the end of a
+             *     pause of their task or group.
              */
             blocked: number;
             /**
@@ -4292,7 +4563,8 @@ export interface components {
             retrying: number;
             /**
              * Format: int64
-             * @description Delayed messages that are not due yet.
+             * @description Messages that have not entered yet: those that are not due, and the jobs that wait for other jobs. A queue also reports
+             *     the latter as `waiting`.
              */
             delayed: number;
             /**
@@ -4855,6 +5127,11 @@ export interface components {
              */
             max_voters: 3 | 5;
         };
+        /**
+         * @description The exact condition behind a reason, or else the state of a job that does not wait.
+         * @enum {string}
+         */
+        WaitCause: "no_consumer" | "declined" | "all_busy" | "prefetched" | "isolation" | "cluster_paused" | "queue_paused" | "jobs_paused" | "suspended" | "updating" | "rate_limit" | "ordering_key" | "unique_key" | "group_limit" | "dependency" | "unsent_dependencies" | "backoff" | "full_target" | "concurrency_limit" | "results_limit" | "delay" | "running" | "stopping" | "dead_lettered" | "cancelled" | "ended" | "hidden";
         /** @description How far the dependencies of a job have come. */
         WaitProgress: {
             /**
@@ -4882,6 +5159,11 @@ export interface components {
             /** @description Whether the job is acked without a worker. */
             is_barrier: boolean;
         };
+        /**
+         * @description The closed list of reasons for which a message waits.
+         * @enum {string}
+         */
+        WaitReason: "no_consumer" | "all_busy" | "paused" | "rate" | "key" | "group" | "dependency" | "retry" | "full_target" | "limit" | "delay";
         /** @description The jobs that a job waits for. It enters its queue once all of them are sent and acked. */
         WaitRequest: {
             /** @description Different jobs that exist, and that the caller may read. They get the first positions. */
@@ -4900,12 +5182,68 @@ export interface components {
             /** @description Whether the job is acked without a worker, instead of becoming ready. A barrier cannot be delayed. */
             is_barrier?: boolean | null;
         };
+        /** @description One job or queue in the chain of a wait. It has only what the caller may see. */
+        WaitStep: {
+            /** @description Why it waits, or its state. */
+            cause: components["schemas"]["WaitCause"];
+            /** @description The step in words: one sentence without a full stop. */
+            text: string;
+            /** @description Its queue, or the client of its inbox. Null if it is hidden. */
+            queue?: string | null;
+            /**
+             * Format: int64
+             * @description The job's id.
+             */
+            job?: number | null;
+            /** @description The job's task. */
+            task?: string | null;
+            /** @description The job's group. */
+            group?: string | null;
+            /** @description The job's ordering key. */
+            key?: string | null;
+            consumer?: components["schemas"]["QueueConsumer"] | null;
+            /**
+             * Format: int64
+             * @description How long that consumer has held it, in milliseconds.
+             */
+            running_ms?: number | null;
+            /** @description What the consumer last reported about it. */
+            progress?: string | null;
+            /** @description The start of the job's last error. */
+            error?: string | null;
+            /**
+             * Format: int64
+             * @description When the delay, the backoff, the pause or the lease of a stopping job ends, in Unix milliseconds.
+             */
+            due?: number | null;
+            /** @description The pauses that apply. */
+            pauses: components["schemas"]["PauseTarget"][];
+        };
         /**
          * @description What a publish does if a subscription's inbox or queue is full. If several subscriptions of one subscriber match,
          *     `Reject` wins.
          * @enum {string}
          */
         WhenFull: "reject" | "skip";
+        /** @description A consumer and its queue. */
+        WorkerConsumer: components["schemas"]["QueueConsumer"] & {
+            /** @description The queue's name. */
+            queue: string;
+        };
+        /** @description A worker that polls, and its queue. */
+        WorkerPoller: components["schemas"]["QueuePoller"] & {
+            /** @description The queue's name. */
+            queue: string;
+        };
+        /** @description A page of the workers of all queues. */
+        Workers: {
+            /** @description The consumers, by queue and then oldest first. */
+            consumers: components["schemas"]["WorkerConsumer"][];
+            /** @description The workers that poll and hold no lease, at most 500. Only the last page has them. */
+            pollers: components["schemas"]["WorkerPoller"][];
+            /** @description Whether another page follows. */
+            more: boolean;
+        };
     };
     responses: never;
     parameters: never;
@@ -4939,4 +5277,6 @@ export const QUEUE_SETTINGS = [
     "defaultTask",
     "uniquePerUser",
     "dropOldestResults",
+    "jobTimeoutMs",
+    "cancelledTtlMs",
 ];

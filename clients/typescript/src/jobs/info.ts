@@ -26,6 +26,12 @@ type Encoded<Name extends string> = Name | `${Name}_json` | `${Name}_base64`;
 /** Where a job is, or how it has ended. */
 export type JobState = Wire["JobState"];
 
+/** The closed list of reasons for which a message waits. */
+export type WaitReason = Wire["WaitReason"];
+
+/** Why the messages of a queue or an inbox wait, or why one job does: each cause, followed to its root, with advice. */
+export type Explanation = Camel<Wire["Explanation"]>;
+
 /** What a queue knows of a job. Its task, payload, history and relations need feature level 3. */
 export type JobInfo = Camel<Omit<Wire["Job"], Encoded<"result" | "payload"> | "queue">> & {
   /** The queue that it was sent to. */

@@ -13,15 +13,31 @@ import {
 import { invalid } from "../errors.js";
 import type { Query, Request, Transport } from "../transport/transport.js";
 import type { Wire } from "../wire.js";
-import { decodeJob, type JobInfo, type JobState, PAGE_MAX } from "./info.js";
+import { decodeJob, type JobInfo, type JobState, PAGE_MAX, type WaitReason } from "./info.js";
 
 /** The most ids in one request. */
 const CHANGE_MAX = 1000;
-const ACTIONS = ["retry", "cancel", "delete", "run_now"];
+const ACTIONS = ["retry", "requeue", "cancel", "delete", "run_now"];
+const CONDITIONS = [
+  "state",
+  "task",
+  "since",
+  "until",
+  "error",
+  "text",
+  "group",
+  "key",
+  "uniqueKey",
+  "priority",
+  "reason",
+];
 
 /** Conditions that a job must all meet. */
 export interface JobFilter {
-  /** Acked, cancelled and expired jobs are found only while the queue keeps their results. */
+  /**
+   * Acked and expired jobs are found only while the queue keeps their results. A bulk action changes cancelled jobs only
+   * if this names that state.
+   */
   state?: JobState | readonly JobState[] | undefined;
   /** The name of its task. */
   task?: string | undefined;
@@ -33,6 +49,15 @@ export interface JobFilter {
   error?: string | undefined;
   /** Text in its payload, ignoring case. An ended job has only its first KiB. */
   text?: string | undefined;
+  /** Its group. Like the conditions below, it matches no job that the queue has only a record of. */
+  group?: string | undefined;
+  /** Its ordering key. */
+  key?: string | undefined;
+  /** The `uniqueKey` of a job, which is a hash. */
+  uniqueKey?: string | undefined;
+  priority?: number | undefined;
+  /** The reason for which it waits. */
+  reason?: WaitReason | undefined;
 }
 
 export interface PageOptions extends CallOptions {
@@ -55,7 +80,9 @@ export interface JobCounts {
 }
 
 /**
- * - `retry` returns a dead letter to its queue with new attempts, or ends the backoff of a retrying job.
+ * - `retry` returns a dead letter to its queue with new attempts, ends the backoff of a retrying job, or brings back a
+ *   cancelled job with its dependents.
+ * - `requeue` ends the attempt of a running job, and keeps the job.
  * - `cancel` cancels a job that has not ended, even a running one.
  * - `delete` removes a dead letter, or a job that is neither running nor ended. It leaves no record.
  * - `run_now` ends the wait of a delayed or retrying job.
@@ -83,10 +110,11 @@ export class Search {
     private readonly queue: string,
     filter: JobFilter,
   ) {
-    checkOptions("a job filter", filter, ["state", "task", "since", "until", "error", "text"]);
-    const { state, task, error, text } = filter;
-    for (const [name, value] of Object.entries({ task, error, text }))
+    checkOptions("a job filter", filter, CONDITIONS);
+    const { state, task, error, text, group, key, uniqueKey, priority, reason } = filter;
+    for (const [name, value] of Object.entries({ task, error, text, group, key, uniqueKey, reason }))
       checkType(`the filter's ${name}`, value, "string");
+    checkInteger("the filter's priority", priority);
     const states = state === undefined ? undefined : [state].flat();
     // A server takes no states for all of them, which a bulk action must not do by accident.
     if (states?.join() === "") throw invalid("the filter's state is empty; omit it to match every state");
@@ -95,6 +123,11 @@ export class Search {
       task,
       error,
       text,
+      group,
+      key,
+      unique_key: uniqueKey,
+      priority,
+      reason,
       since: instant("since", filter.since),
       until: instant("until", filter.until),
     };
@@ -201,8 +234,8 @@ export async function changeJobs(
   checkOneOf("the action", action ?? "", ACTIONS);
   if (!Array.isArray(ids)) throw invalid(`the ids must be an array, but are ${show(ids)}`);
   for (const id of ids) checkInteger("the id of a job", id ?? Number.NaN);
-  // Without a cursor, a repeated request would retry a job that has failed again meanwhile.
-  const effect = action === "retry" ? "once" : "idempotent";
+  // Without a cursor, a repeated request would retry a job that has failed again meanwhile, or stop its next attempt.
+  const effect = action === "retry" || action === "requeue" ? "once" : "idempotent";
   const sums = { changed: 0, skipped: 0 };
   for (let at = 0; at < ids.length; at += CHANGE_MAX) {
     const body = { action, jobs: ids.slice(at, at + CHANGE_MAX) };

@@ -1,6 +1,6 @@
 // The log of `restante-worker`. Its format and its lines are those of the Python client's program.
 
-import { LOG_LEVELS, type LogLevel } from "../transport/transport.js";
+import { LOG_LEVELS, type LogLevel, localTime } from "../transport/transport.js";
 
 let threshold = LOG_LEVELS.indexOf("info");
 
@@ -15,8 +15,5 @@ export function isLogged(level: LogLevel): boolean {
 /** Writes a line with the local time. `pid` is the process that it is about. */
 export function log(level: LogLevel, message: string, pid: number | undefined = process.pid): void {
   if (!isLogged(level)) return;
-  const now = new Date();
-  const local = new Date(now.getTime() - now.getTimezoneOffset() * 60_000).toISOString();
-  const time = `${local.slice(0, 10)} ${local.slice(11, 19)},${local.slice(20, 23)}`;
-  console.error(`${time} ${level.toUpperCase()} [${pid}] restante.tasks: ${message}`);
+  console.error(`${localTime()} ${level.toUpperCase()} [${pid}] restante.tasks: ${message}`);
 }

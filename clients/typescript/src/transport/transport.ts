@@ -39,6 +39,13 @@ const TLS_SETTINGS =
 export const LOG_LEVELS = ["debug", "info", "warning", "error"] as const;
 export type LogLevel = (typeof LOG_LEVELS)[number];
 
+/** The time of a log line, in the format of Python's `logging`. */
+export function localTime(): string {
+  const now = new Date();
+  const local = new Date(now.getTime() - now.getTimezoneOffset() * 60_000).toISOString();
+  return `${local.slice(0, 10)} ${local.slice(11, 19)},${local.slice(20, 23)}`;
+}
+
 export type Query = Record<string, string | number | boolean | undefined>;
 
 export interface Call {
@@ -147,7 +154,10 @@ export class Transport {
 
   /** `restante-worker` replaces this, to write the lines of all levels in its own format. */
   log = (level: LogLevel, message: string): void => {
-    if (level === "warning" || level === "error") this.settings.logger.warn(`restante: ${message}`);
+    if (level !== "warning" && level !== "error") return;
+    const { logger } = this.settings;
+    // An application's own logger adds the time and the level itself.
+    logger.warn(`${logger === console ? `${localTime()} ${level.toUpperCase()} ` : ""}restante: ${message}`);
   };
 
   warn(message: string): void {

@@ -1,13 +1,13 @@
 // A queue's consumer over a WebSocket, which it moves to another server when needed.
 
 import { segment, show } from "../arguments.js";
-import { backoff, type Deferred, deferred, ignore, onAbort, randomId, sleep } from "../async.js";
+import { backoff, type Deferred, deferred, ignore, onAbort, randomId, Semaphore, sleep } from "../async.js";
 import { fromProblem, hasCode, messageOf, OutcomeUnknownError } from "../errors.js";
 import type { Socket } from "../platform/platform.js";
 import type { Server } from "../transport/server.js";
 import { ANSWER_MS, isTransient, type Query, type Transport } from "../transport/transport.js";
 import type { Wire } from "../wire.js";
-import { Leases } from "./leases.js";
+import { type Lease, Leases } from "./leases.js";
 import { downgrade } from "./verdicts.js";
 
 /** The period of the check for silence, in milliseconds. It counts periods, so a blocked event loop is not silence. */
@@ -18,6 +18,8 @@ const UPLOAD_BYTES_PER_BEAT = 32 << 10;
 const TIMEOUT_FACTOR_MAX = 64;
 /** The connections of a takeover are numbered from here, above all those of the consumer's first process. */
 const TAKEOVER_CONNECTION = 2 ** 30;
+/** How many leases of an ended consumer are released at once. */
+const CONFIRMATIONS_MAX = 16;
 
 /** What another process needs to resume a consumer. */
 export interface ConsumerIdentity {
@@ -64,6 +66,7 @@ export class Consumer {
   #answeredAt = 0;
   /** Doubles with each timeout, because a browser cannot tell a large frame that is arriving from silence. */
   #timeoutFactor = 1;
+  readonly #confirmations = new Semaphore(CONFIRMATIONS_MAX);
   readonly #stop = new AbortController();
   #served: Promise<void> = Promise.resolve();
 
@@ -178,7 +181,8 @@ export class Consumer {
         // After a token has expired, the next connection tells whether there is a new one.
         if (!isTransient(error) && !hasCode(error, "unauthenticated", "consumer_ended")) throw error;
         if (performance.now() - since > BEAT_MS) failures = 0;
-        if (failures === 0) this.transport.warn(`${messageOf(error)} at ${connection.server.url}; reconnecting`);
+        if (failures === 0)
+          this.transport.warn(`reconnecting after an error from ${connection.server.url}: ${messageOf(error)}`);
         else await sleep(backoff(failures), signal);
         if (!hasCode(error, "unauthenticated")) this.transport.failOver(connection.server);
         // Closing a connection cuts the consumer's grace period to 2 s, so the old one stays until there is a new one.
@@ -237,14 +241,26 @@ export class Consumer {
         return await this.transport.retry(call, (server, attempt) => this.#attach(server, attempt));
       } catch (error) {
         if (!hasCode(error, "consumer_ended") || this.#isClosing || this.#isTakenOver) throw error;
-        this.transport.warn(`${this.#action}: the worker was away too long, so its unfinished jobs will run again`);
+        const cause = "the worker was disconnected by an operator, or was away too long";
+        this.transport.warn(`${this.#action}: ${cause}, so its unfinished jobs will run again`);
         const ended = this.leases;
         this.leases = this.#newLeases();
         this.#requestId = randomId();
         this.#id = undefined;
-        ended.end();
+        ended.abandon((lease) => this.#confirmStop(lease));
       }
     }
+  }
+
+  /** A disconnected consumer keeps its leases until each is settled or ends, but has no connection to settle them on. */
+  #confirmStop({ message }: Lease): void {
+    const path = `/leases/${encodeURIComponent(message.lease)}/nack`;
+    const action = `releasing job ${message.message_id}`;
+    const request = { action, method: "POST", path, body: { action: "release" } } as const;
+    const sent = this.#confirmations.run(() => this.transport.tryRequest(request), undefined);
+    const settled = () => sent;
+    this.transport.resources.add(settled);
+    void sent.then(() => this.transport.resources.delete(settled));
   }
 
   /** Makes one attempt to attach or resume. */

@@ -15,7 +15,10 @@ import { RETURN, retry, type Settlement } from "./verdicts.js";
 
 const PROGRESS_BYTES_MAX = 256;
 
-/** Why a job is no longer its handler's. */
+/**
+ * Why a job is no longer its handler's. `cancelled` means that the cluster has ended the attempt: by a cancel, a requeue
+ * or the queue's `jobTimeoutMs`. Only a cancel ends the job too. A disconnect of the worker is that or `lease_lost`.
+ */
 export type Interruption = "lease_lost" | "cancelled" | "timed_out" | "shutdown";
 
 /** The reason of a job's signal. */
@@ -71,6 +74,10 @@ export class Run implements JobContext, Owner {
   verdict: Settlement | undefined;
   /** The handler has ignored its interruption and may never end, so a shutdown does not wait for it. */
   isHung = false;
+  /** The handler's last report of progress. */
+  progress: { text: string; at: number } | undefined;
+  /** How long it had made no progress when it was last logged as slow, in milliseconds. */
+  warnedAfterMs = 0;
   /** The ack-and-send that has no outcome yet. */
   sending: Promise<void> | undefined;
   /** The consumer's leases are replaced if it ends. */
@@ -87,7 +94,7 @@ export class Run implements JobContext, Owner {
     this.timeoutMs = this.policy.timeoutMs ?? jobTimeoutMs;
     this.#leases = source.consumer.leases;
     lease.onLost = (status) => {
-      if (status === "cancelled") return this.interrupt("cancelled", "was cancelled", RETURN);
+      if (status === "cancelled") return this.interrupt("cancelled", "was cancelled or requeued", RETURN);
       this.isSettled = true;
       // An extension can meet the job's own ack-and-send.
       if (status !== "acked") this.interrupt("lease_lost", "has lost its lease", RETURN);
@@ -102,9 +109,18 @@ export class Run implements JobContext, Owner {
   }
 
   get name(): string {
-    const { message_id, headers } = this.lease.message;
-    const job = `job ${message_id} of queue ${this.source.consumer.queue}`;
-    const task = headers.task ?? headers["default-task"];
+    return this.describe("");
+  }
+
+  get task(): string | undefined {
+    const { headers } = this.lease.message;
+    return headers.task ?? headers["default-task"];
+  }
+
+  /** Names the task and the job. `detail` follows the name of the queue. */
+  describe(detail: string): string {
+    const { task } = this;
+    const job = `job ${this.lease.message.message_id} of queue ${this.source.consumer.queue}${detail}`;
     // Any sender chooses the header, which must not add lines to a log.
     return task === undefined ? job : `task ${task.slice(0, 200).replace(/\p{Cc}/gu, "?")} (${job})`;
   }
@@ -131,9 +147,12 @@ export class Run implements JobContext, Owner {
     this.#controller?.abort(this.interruption);
   }
 
-  /** Ends the lease, unless it has ended. */
+  /** Ends the lease, unless it has ended. The handler must have ended, or be about to end with its process. */
   settle(settlement: Settlement): void {
-    if (this.isSettled) return;
+    if (this.isSettled) {
+      this.#leases.onStopped?.(this.lease);
+      return;
+    }
     this.isSettled = true;
     this.#leases.settle(this.lease, settlement);
   }
@@ -141,7 +160,9 @@ export class Run implements JobContext, Owner {
   /** The worker's timer sends the report. */
   reportProgress(progress: string): void {
     if (this.isSettled) return;
-    this.#leases.reportProgress(this.lease, truncate(progress, PROGRESS_BYTES_MAX));
+    this.progress = { text: truncate(progress, PROGRESS_BYTES_MAX), at: performance.now() };
+    this.warnedAfterMs = 0;
+    this.#leases.reportProgress(this.lease, this.progress.text);
   }
 
   async ackAndSend(messages: readonly Outgoing[]): Promise<void> {

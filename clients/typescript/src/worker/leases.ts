@@ -80,6 +80,8 @@ export class Leases {
   #resumedAt = 0;
   /** Results that find no room are released instead of being kept. */
   isAbandoning = false;
+  /** Set once the consumer has ended. Takes each lease under which no handler runs any more. */
+  onStopped: ((lease: Lease) => void) | undefined;
 
   /** @param onRefused Told of a job whose settlement came after the end of its lease. */
   constructor(private readonly onRefused: (lease: Lease, status: string) => void) {}
@@ -339,6 +341,16 @@ export class Leases {
     this.#inFlight = undefined;
     this.#resumedAt = now;
     this.#extendedUntil = this.#extendAt = 0;
+  }
+
+  /** Like `end`, for a consumer that may still have leases. Running jobs go to `onStopped` when their handlers end. */
+  abandon(onStopped: (lease: Lease) => void): void {
+    const entries = [...(this.#inFlight?.entries ?? []), ...this.#unsent, ...this.#deferred];
+    const leases = new Set([...this.#held.values(), ...entries.flatMap(({ lease }) => lease ?? [])]);
+    const stopped = [...leases].filter((lease) => !lease.onLost);
+    this.onStopped = onStopped;
+    this.end();
+    for (const lease of stopped) onStopped(lease);
   }
 
   /** Loses all leases, because the consumer has ended. Returns the number of acks that have no outcome. */

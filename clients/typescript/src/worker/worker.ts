@@ -8,6 +8,7 @@ import type { Lease } from "./leases.js";
 import { checkWorkerOptions, KILL_AFTER_MS, type WorkerOptions } from "./options.js";
 import { type JobPolicy, judge } from "./policy.js";
 import { Lane, Scheduler } from "./scheduler.js";
+import { SlowJobs } from "./slow-jobs.js";
 import { retryStart } from "./startup.js";
 import type { Controls, Supervision } from "./supervision.js";
 import { completion, giveUp, isFailure, type Settlement } from "./verdicts.js";
@@ -48,6 +49,7 @@ export interface Extension {
  * - A job that it stops keeps its lease until the handler and its subprocesses have ended.
  * - It never runs two jobs of a queue with the same id or key at once, even if a lease is lost and the job is
  *   redelivered while its first handler continues.
+ * - It logs a job that runs unusually long without a {@link Job.progress}.
  * - It runs no job of another queue beside a {@link Job.suspect}, so another crash is blamed on the right job.
  * - It leases only as many jobs as it can start, and prefetches more only while they take less than 10 ms each. A job
  *   that has not started within 250 ms goes back to its queue, which counts neither an attempt nor a delivery.
@@ -59,6 +61,7 @@ export class Worker {
   readonly #query: Query;
   #supervision: Supervision | undefined;
   readonly #scheduler: Scheduler;
+  readonly #slowJobs = new SlowJobs();
   readonly #stopping = new AbortController();
   readonly #started = deferred();
   /** Resolved when the worker has stopped, and waits for no handler. */
@@ -293,6 +296,9 @@ export class Worker {
           run.interrupt("shutdown", "has outlasted the shutdown of its worker", outcome);
         } else if (run.timeoutMs !== undefined && now >= run.started + run.timeoutMs && !run.sending) {
           this.#timeOut(run);
+        } else {
+          const warning = this.#slowJobs.check(now, run);
+          if (warning) this.#transport.warn(warning);
         }
       }
     }
@@ -369,7 +375,9 @@ export class Worker {
   #finish(lane: Lane, run: Run, settlement: Settlement): void {
     run.settle(settlement);
     this.#supervision?.ended(run, settlement);
-    this.#scheduler.finish(performance.now(), lane, run);
+    const now = performance.now();
+    if (settlement.action === "ack") this.#slowJobs.record(now, run);
+    this.#scheduler.finish(now, lane, run);
     this.#advance();
   }
 

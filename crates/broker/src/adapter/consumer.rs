@@ -14,6 +14,9 @@ use restante_runtime::Instant;
 const RENEWALS_PER_LEASE: u32 = 3;
 /// The shortest interval between renewals.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// A lease is first renewed after this time at the latest. That records its start, which a queue's timeout and the search for stuck
+/// jobs count from, even if the lease is very long and the client settles nothing.
+const FIRST_RENEWAL_MAX: Duration = Duration::from_secs(10);
 
 /// Collects what an attached consumer has to tell its queue, and encodes that as commands.
 #[derive(Debug)]
@@ -132,7 +135,7 @@ impl AdapterConsumer {
         renewal.last_arrived = tag.0;
         renewal.lease_ms = lease_ms;
         renewal.withheld_since = None;
-        let due = now + renewal.interval();
+        let due = now + renewal.interval().min(FIRST_RENEWAL_MAX);
         renewal.due = Some(renewal.due.map_or(due, |at| at.min(due)));
     }
 

@@ -27,6 +27,7 @@ use crate::delivery::contents::{into_contents, split_run};
 use crate::delivery::expiry::set_ttls;
 use crate::delivery::failure::{MessageList, ReadFailure};
 use crate::metrics::limits::Limit;
+use crate::monitoring::explanation::{Commands, put_into_words};
 use crate::monitoring::history::read_history;
 use crate::monitoring::scan::{ScanError, Scanner};
 use crate::random::new_request_id;
@@ -286,13 +287,27 @@ impl RequestSession {
     }
 
     /// Adds the workers that poll to the queues in `answer`. The state machine does not know them.
-    fn add_pollers(&self, answer: &mut Answer) {
+    fn add_pollers(&self, grants: &Grants, answer: &mut Answer) {
         let add = |stats: &mut Stats, id, name: &str| {
             self.node.registry.pollers.add_to(stats, id, self.state().receivers(self.namespace(), name))
         };
         match answer {
             Answer::Queue(queue) => queue.pollers = add(&mut queue.stats, queue.id, &queue.name),
             Answer::Queues(page) => page.items.iter_mut().for_each(|it| drop(add(&mut it.stats, it.id, &it.name))),
+            Answer::Workers { consumers, pollers } if !consumers.more => {
+                let state = self.state();
+                let polled = self.node.registry.pollers.queues().into_iter();
+                for (id, queue) in polled.filter_map(|id| Some((id, state.monitored_queue(grants, id)?))) {
+                    let receivers = state.receivers(self.namespace(), queue);
+                    let all = self.node.registry.pollers.add_to(&mut Stats::default(), id, receivers);
+                    pollers.extend(all.into_iter().filter(|it| it.in_flight == 0).map(|it| (queue.clone(), it)));
+                    if pollers.len() >= limits::QUERY_RESULTS_MAX {
+                        break;
+                    }
+                }
+                pollers.truncate(limits::QUERY_RESULTS_MAX);
+                pollers.sort_by(|(a, _), (b, _)| a.cmp(b));
+            }
             Answer::Overview(overview) => {
                 let queues = overview.items.iter_mut().filter(|item| matches!(item.details, Details::Queue(_)));
                 queues.for_each(|it| drop(add(&mut it.stats, it.id, &it.name)));
@@ -315,6 +330,11 @@ impl RequestSession {
         }
         let (mut answer, runs) = scanner.run(Scan::query(grants, query, now, max_bytes)).await?;
         add_next_occurrences(&mut scanner, &mut answer).await?;
+        if let (Query::Why(subject), Answer::Why(explanation)) = (query, &mut answer)
+            && let Some(namespace) = self.state().namespace(grants.namespace()).map(|(name, _)| name.clone())
+        {
+            put_into_words(explanation, subject, Commands { namespace: &namespace });
+        }
         Ok((answer, runs))
     }
 
@@ -394,7 +414,7 @@ impl RequestSession {
                 (answered, _) => answered.transpose()?,
             };
             let Some((mut answer, mut runs)) = answered else { continue };
-            self.add_pollers(&mut answer);
+            self.add_pollers(&grants, &mut answer);
             // The TTL of an acked message no longer applies.
             if !matches!(answer, Answer::Retained { .. }) {
                 set_ttls(&mut runs, self.state().expiry_time(now));

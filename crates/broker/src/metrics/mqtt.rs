@@ -97,6 +97,8 @@ pub struct MqttMetrics {
     pub connects: Counter,
     /// Publishes that this server has relayed instead of logging them.
     pub relayed: Counter,
+    /// Those among them that had no subscriber.
+    pub relay_unroutable: Counter,
     /// Deliveries of relayed publishes that were dropped, or that another server did not confirm.
     pub relay_dropped: Counter,
     /// The packets from clients.

@@ -1,10 +1,11 @@
-//! Finds the limits that the cluster, a namespace or a user has nearly reached, and whatever is suspended or blocked.
+//! Finds the limits that the cluster, a namespace or a user has nearly reached, and whatever is suspended or stands still.
 //!
 //! The result of a scan is reused for a time in proportion to the
 //! number of accounts, so polling takes a bounded share of a server's time, and a small cluster is always current.
 
 use crate::metrics::skips::SkippedTarget;
 use restante_proto::routing::is_reply_queue;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,31 +13,34 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use restante_proto::limits::usage::{AccountUsage, Resource, ShareExceeded, Usage, UsageAnswer, UsageQuery};
 use restante_proto::monitoring::cluster::{Health, NamespaceStatus, Problem, Severity};
-use restante_proto::monitoring::overview::Listing;
-use restante_proto::request::query::{Answer, Query, QueueLimit};
+use restante_proto::queue::controls::QueueProblem;
+use restante_proto::request::query::{Answer, Query};
 use restante_proto::security::auth::{Actor, Claims, DEFAULT_NAMESPACE, Subject, UserKind};
 use restante_proto::security::permission::{Action, Grants, Kind};
 use restante_proto::{Name, NamespaceId, Quotas, Time, limits};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
-use restante_state::{Principal, Scan, Summary};
+use restante_state::{Principal, Scan, Standstill};
 
 use crate::metrics::limits::Limit;
-use crate::monitoring::health::problem;
+use crate::monitoring::health::{problem, shell_word};
 use crate::monitoring::scan::Scanner;
-use crate::monitoring::schedules;
-use crate::monitoring::view::name_worst;
+use crate::monitoring::{schedules, standstills};
+use crate::monitoring::view::name_worst_warning;
 use crate::replica::Replica;
 
 /// A share rejects whatever would exceed it, so it is rarely used exactly. It is reported from this percentage.
 const REPORTED_PERCENT: u128 = 90;
 /// Maximum number of problems that are listed. One more gives the number of the rest.
 const PROBLEMS_MAX: usize = 20;
+/// The code of the problem that stands for those that are not listed.
+const MORE_PROBLEMS: &str = "more_problems";
+
 /// How long the result of a scan is reused for each full page of accounts that it has read.
 const REUSE_PER_PAGE: Duration = Duration::from_millis(50);
 /// Checking the permissions of this many subscriptions counts as reading one account.
 const SUBSCRIPTIONS_PER_ACCOUNT: usize = 8;
-/// Examining this many queues or stopped schedules counts as reading one account.
+/// Examining this many idle queues, clients or stopped schedules counts as reading one account.
 const OBJECTS_PER_ACCOUNT: usize = 16;
 
 /// What a scan has found.
@@ -74,9 +78,9 @@ impl AccountScans {
             false => scan.await.into_problems().of_tenants,
         };
         let info = replica.store.state_machine.lock().namespace_info(grants.namespace())?;
-        let (health, headline) = match problems.split_first().filter(|(worst, _)| worst.severity != Severity::Info) {
+        let (health, headline) = match name_worst_warning(&problems) {
             None => (Health::Healthy, format!("namespace {} needs no attention", info.name)),
-            Some((worst, others)) => (Health::Degraded, name_worst(worst, others.len())),
+            Some(worst) => (Health::Degraded, worst),
         };
         let recent = replica.metrics.limits.recent();
         for (limit, what) in
@@ -202,6 +206,7 @@ fn offline_session_full(name: &Name, is_group: bool, namespace: Holder<'_>) -> P
 fn messages_skipped(
     SkippedTarget { name, is_queue, is_suspended, .. }: &SkippedTarget,
     namespace: Holder<'_>,
+    muted: bool,
 ) -> Problem {
     let kind = if *is_queue { "queue" } else { "inbox" };
     let flag = namespace.namespace_flag();
@@ -223,78 +228,22 @@ fn messages_skipped(
     };
     let message =
         format!("the {kind} {name} in {} has missed messages in the last minute, because {reason}", namespace.name());
-    problem(Severity::Warning, "messages_skipped", None, message, action)
+    let severity = if muted { Severity::Info } else { Severity::Warning };
+    let problem = problem(severity, QueueProblem::MessagesSkipped.code(), None, message, action);
+    Problem { queue: is_queue.then(|| name.clone()), muted, ..problem }
 }
 
-fn dead_letters_waiting(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
-    let Summary { name, parked_dead_letters: count, .. } = queue;
-    let message =
-        format!("{count} dead letters of the queue {name} in {} wait for a full or forbidden queue", namespace.name());
-    let action = format!(
-        "They count against the limits of {name}. `restante queue show {name}{}` names those queues. Consume from them, raise \
-         their limits, or let an owner of the route send to them.",
-        namespace.namespace_flag()
-    );
-    problem(Severity::Warning, "dead_letters_waiting", None, message, action)
-}
-
-fn jobs_declined(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
-    let Summary { name, declined, declined_by_all, .. } = queue;
-    let flag = namespace.namespace_flag();
-    let (severity, count, who) = match declined_by_all {
-        0 => (Severity::Info, declined, "some workers do not know"),
-        _ => (Severity::Warning, declined_by_all, "no connected worker knows"),
-    };
-    let message =
-        format!("{who} the task or the arguments of {count} of the jobs of the queue {name} in {}", namespace.name());
-    let action = format!(
-        "They wait for a worker that does. `restante queue peek {name}{flag}` shows what is missing. Without such a worker, they \
-         are dead-lettered after the queue's --decline-timeout."
-    );
-    problem(severity, "jobs_declined", None, message, action)
-}
-
-fn dead_letters_high(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
-    let Summary { name, dead_letter_percent: percent, .. } = queue;
-    let flag = namespace.namespace_flag();
-    let message =
-        format!("the dead letters of the queue {name} in {} take {percent}% of their limit", namespace.name());
-    let action = format!(
-        "What exceeds it counts against the limits of {name}, which rejects new jobs while it is full. `restante queue show {name}{flag}` names the dead-letter \
-         queue: empty it with `restante queue redrive` or `restante queue purge`, or give it a higher limit or a --ttl."
-    );
-    problem(Severity::Warning, "dead_letters_high", None, message, action)
-}
-
-fn jobs_suspected(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
-    let Summary { name, suspects, .. } = queue;
-    let message =
-        format!("workers have repeatedly died with {suspects} of the jobs of the queue {name} in {}", namespace.name());
-    let action =
-        "They run in ever smaller groups, and one that kills its worker is dead-lettered. See the workers' logs.";
-    problem(Severity::Info, "jobs_suspected", None, message, action)
-}
-
-fn results_full(queue: &Summary<'_>, namespace: Holder<'_>) -> Problem {
-    let Summary { name, result_bytes, .. } = queue;
-    let message = format!(
-        "the queue {name} in {} leases nothing: its results have reached their limit with {result_bytes} bytes",
-        namespace.name()
-    );
-    let action = format!(
-        "It continues when results expire. Raise --max-result-bytes or lower --keep-results with `restante queue set \
-         {name}{}`.",
-        namespace.namespace_flag()
-    );
-    problem(Severity::Warning, "results_full", None, message, action)
-}
+/// The place of a problem in the list, the worst first: by whether it is muted, by severity, by whom it concerns, and by kind.
+type Rank = (bool, Reverse<Severity>, u8, Option<QueueProblem>);
 
 #[derive(Debug, Default)]
 struct Findings {
-    /// The first problems of the cluster, of namespaces and of users.
-    listed: [Vec<Problem>; 3],
-    /// Number of problems, including those that are not listed.
-    found: usize,
+    /// The problems of the whole cluster. There is at most one for each kind of limit.
+    of_cluster: Vec<Problem>,
+    /// The first problems of namespaces, users and queues, in order.
+    of_tenants: Vec<(Rank, Problem)>,
+    /// Number of the problems of tenants that are not listed, and the highest of their severities.
+    unlisted: (usize, Option<Severity>),
     /// Number of accounts and namespaces that were read.
     accounts: usize,
     /// The sums over the namespaces. See [`Amount`].
@@ -320,13 +269,16 @@ impl Findings {
         for target in replica.metrics.mqtt.offline_skips.recent(grants.namespace()).into_iter().filter(is_visible) {
             self.add(whole, || offline_session_full(&target.name, target.is_queue, whole));
         }
+        let replica_time = replica.estimated_time();
         for target in replica.metrics.skips.recent(grants.namespace()).into_iter().filter(is_visible) {
             // The name of a reply queue is the right to send to it.
             if !is_reply_queue(&target.name) {
-                self.add(whole, || messages_skipped(&target, whole));
+                let is_muted = target.is_queue
+                    && replica.store.state_machine.lock().is_muted(grants.namespace(), &target.name, QueueProblem::MessagesSkipped, replica_time);
+                self.add(whole, || messages_skipped(&target, whole, is_muted));
             }
         }
-        self.add_stopped_jobs(scanner, grants, whole).await;
+        self.add_stopped_jobs(scanner, grants, namespace).await;
         // In a full namespace every share is 0, so only the largest holders are named.
         let is_full = usage.storage_limit.is_some_and(|limit| usage.stored_bytes >= limit);
         let named_from = if is_full { usage.stored_bytes / 4 } else { 0 };
@@ -350,8 +302,9 @@ impl Findings {
         }
     }
 
-    /// Adds the schedules that have stopped, and the queues whose jobs need attention.
-    async fn add_stopped_jobs(&mut self, scanner: &mut Scanner<'_>, grants: &Grants, namespace: Holder<'_>) {
+    /// Adds the schedules that have stopped, and the work that stands still.
+    async fn add_stopped_jobs(&mut self, scanner: &mut Scanner<'_>, grants: &Grants, name: &Name) {
+        let namespace = Holder::Namespace { namespace: name, storage_quota: None };
         let mut examined = 0;
         let stopped = Scan::stopped_schedules(grants, |name, stop, step| {
             examined += 1;
@@ -361,25 +314,12 @@ impl Findings {
         });
         // The server reports a failure to read in its disk condition.
         let _ = scanner.run(stopped).await;
-        let add_queue = |queue: Summary<'_>| {
-            examined += 1;
-            if queue.limited_by == Some(QueueLimit::Results) {
-                self.add(namespace, || results_full(&queue, namespace));
-            }
-            if queue.declined > 0 {
-                self.add(namespace, || jobs_declined(&queue, namespace));
-            }
-            if queue.parked_dead_letters > 0 {
-                self.add(namespace, || dead_letters_waiting(&queue, namespace));
-            }
-            if queue.suspects > 0 {
-                self.add(namespace, || jobs_suspected(&queue, namespace));
-            }
-            if queue.dead_letter_percent >= limits::DEAD_LETTER_WARNING_PERCENT {
-                self.add(namespace, || dead_letters_high(&queue, namespace));
-            }
+        let add_standstill = |standstill: Standstill| {
+            let rank = (standstill.is_muted, Reverse(standstills::severity(&standstill)), 1, Some(standstill.problem));
+            self.add_ranked(name, rank, || standstills::describe(standstill, name));
         };
-        let _ = scanner.run(Scan::summaries(grants, Listing::Queues, None, Time(0), add_queue)).await;
+        let now = scanner.replica.estimated_time();
+        examined += scanner.run(Scan::standstills(grants, now, add_standstill)).await.unwrap_or(0) as usize;
         self.accounts += examined / OBJECTS_PER_ACCOUNT;
     }
 
@@ -416,11 +356,15 @@ impl Findings {
                 self.add(holder, || {
                     let message =
                         format!("{} has suspended {what} ({count}), because it is disabled or lacks their permissions", holder.name());
+                    let owner = match holder {
+                        Holder::User { user, .. } => shell_word(user),
+                        _ => "NAME".to_owned(),
+                    };
+                    let flag = holder.namespace_flag();
                     let action = format!(
                         "Enable it, or give the permissions back; a user of an identity provider must log in again. Or keep them \
-                         working with `restante user hand-over`. Or find them with \
-                         `restante usage list {kind}{}`, and delete them.",
-                        holder.namespace_flag()
+                         working with `restante user hand-over {owner} --to USER{flag}`. Or find them with \
+                         `restante usage list {kind}{flag}`, and delete them."
                     );
                     problem(Severity::Warning, "suspended", None, message, action)
                 });
@@ -463,32 +407,49 @@ impl Findings {
     }
 
     fn add(&mut self, holder: Holder<'_>, describe: impl FnOnce() -> Problem) {
-        let [cluster, namespaces, users] = &mut self.listed;
-        let list = match holder {
-            Holder::Cluster => cluster,
-            Holder::Namespace { .. } => namespaces,
-            Holder::User { .. } => users,
+        let problem = describe();
+        let (namespace, class) = match holder {
+            Holder::Cluster => return self.of_cluster.push(problem),
+            Holder::Namespace { namespace, .. } => (namespace, 0),
+            Holder::User { namespace, .. } => (namespace, 2),
         };
-        if list.len() < PROBLEMS_MAX {
-            list.push(describe());
-        } else if let Some(routine) = list.iter_mut().rfind(|listed| listed.severity == Severity::Info) {
-            // Routine notes must not crowd out a warning.
-            *routine = describe();
-        }
-        self.found += 1;
+        self.add_ranked(namespace, (problem.muted, Reverse(problem.severity), class, None), || problem);
     }
 
-    fn into_problems(self) -> Problems {
-        let [of_cluster, namespaces, users] = self.listed;
-        let mut problems = [namespaces, users].concat();
-        problems.sort_by_key(|problem| problem.severity == Severity::Info);
-        problems.truncate(PROBLEMS_MAX - of_cluster.len());
-        if self.found > PROBLEMS_MAX {
-            let message = format!("more problems are not listed: {}", self.found - PROBLEMS_MAX);
-            let severity = problems.last().map_or(Severity::Warning, |last| last.severity);
-            problems.push(problem(severity, "more_problems", None, message, "See `restante usage`."));
+    /// Adds a problem of a tenant. It is described only if it is among the first.
+    fn add_ranked(&mut self, namespace: &Name, rank: Rank, describe: impl FnOnce() -> Problem) {
+        let position = self.of_tenants.partition_point(|(other, _)| *other <= rank);
+        if position < PROBLEMS_MAX {
+            self.of_tenants.insert(position, (rank, Problem { namespace: Some(namespace.clone()), ..describe() }));
+            self.truncate(PROBLEMS_MAX);
+        } else {
+            self.omit(rank);
         }
-        Problems { of_cluster, of_tenants: problems }
+    }
+
+    fn truncate(&mut self, count: usize) {
+        while self.of_tenants.len() > count
+            && let Some((rank, _)) = self.of_tenants.pop()
+        {
+            self.omit(rank);
+        }
+    }
+
+    fn omit(&mut self, (_, Reverse(severity), ..): Rank) {
+        let (count, worst) = self.unlisted;
+        self.unlisted = (count + 1, worst.max(Some(severity)));
+    }
+
+    fn into_problems(mut self) -> Problems {
+        self.truncate(PROBLEMS_MAX.saturating_sub(self.of_cluster.len()));
+        let mut of_tenants = Vec::from_iter(self.of_tenants.into_iter().map(|(_, problem)| problem));
+        if let (count, Some(severity)) = self.unlisted {
+            let message = format!("more problems are not listed: {count}");
+            let action = "They are listed once those above are resolved or muted. The status of a namespace lists only its own.";
+            let position = of_tenants.partition_point(|it| it.severity >= severity && !it.muted);
+            of_tenants.insert(position, problem(severity, MORE_PROBLEMS, None, message, action));
+        }
+        Problems { of_cluster: self.of_cluster, of_tenants }
     }
 }
 

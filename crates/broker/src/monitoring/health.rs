@@ -85,7 +85,7 @@ pub(crate) fn problem(
     message: impl Into<String>,
     action: impl Into<String>,
 ) -> Problem {
-    Problem { severity, code: code.to_owned(), server: server.cloned(), message: message.into(), action: action.into() }
+    Problem { server: server.cloned(), ..Problem::new(severity, code, message, action) }
 }
 
 /// The problems that only this server can see. `disk` is the result of a probe, if one was made.
@@ -242,6 +242,11 @@ pub(crate) fn prepare_command(name: &Name, path: &str) -> String {
 /// `path` as an argument of a shell command. It is absolute, because the operator's working directory need not be the server's.
 pub(crate) fn shell_path(path: &str) -> String {
     let path = std::path::absolute(path).map_or_else(|_| path.to_owned(), |path| path.display().to_string());
-    let is_plain = path.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
-    if is_plain { path } else { format!("'{}'", path.replace('\'', r"'\''")) }
+    shell_word(&path)
+}
+
+/// `text` as one argument of a shell command.
+pub(crate) fn shell_word(text: &str) -> String {
+    let is_plain = !text.is_empty() && text.chars().all(|it| it.is_alphanumeric() || "/._-:@".contains(it));
+    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod accounts;
 pub(crate) mod certificates;
 mod exchanges;
+pub(crate) mod explanation;
 pub(crate) mod fork;
 pub(crate) mod health;
 pub(crate) mod history;
@@ -13,6 +14,7 @@ mod resources;
 pub(crate) mod scan;
 mod schedules;
 pub(crate) mod server_limits;
+mod standstills;
 pub(crate) mod status;
 mod tasks;
 pub(crate) mod usage;

@@ -1,11 +1,13 @@
 //! The page that Prometheus scrapes.
 
+use std::collections::BTreeSet;
+
 use prometheus_client::registry::Unit;
-use restante_proto::monitoring::cluster::Report;
+use restante_proto::monitoring::cluster::{Problem, Report};
 use restante_proto::request::query::{Answer, Query};
 use restante_proto::security::permission::Grants;
 use restante_proto::wire::client::Status;
-use restante_proto::{Offset, Time, limits};
+use restante_proto::{Name, Offset, Time, limits};
 use restante_runtime::tls::{Expiry, ExpiryStage};
 use restante_state::WorkBudget;
 
@@ -29,6 +31,7 @@ pub(crate) async fn render_page(
     member: Option<(&Replica, &SessionRegistry)>,
     Report { status, problems, .. }: &Report,
     usage: &Usage,
+    work_problems: &[Problem],
 ) -> String {
     let mut page = MetricsPage::default();
     put_messages(&mut page, metrics, member.map(|(replica, _)| replica));
@@ -48,12 +51,30 @@ pub(crate) async fn render_page(
     let help =
         "1 if the server has committed entries that conflict with those of another, so that its data must be rescued.";
     page.gauge("history_forked", help, None, problems.iter().any(|it| it.code == super::fork::FORKED).into());
+    put_problems(&mut page, work_problems);
     put_server(&mut page, status, usage);
     put_membership(&mut page, status, member.is_some_and(|(replica, registry)| serving(replica, registry).is_ok()));
     put_network(&mut page, metrics, status, usage);
     put_mqtt(&mut page, &metrics.mqtt);
     metrics.amqp.put(&mut page);
     page.text()
+}
+
+/// Adds the problems of work that the status lists, so that alerts agree with it.
+fn put_problems(page: &mut MetricsPage, problems: &[Problem]) {
+    let labels = |problem: &Problem| {
+        let name = |name: &Option<Name>| name.as_ref().map(Name::to_string).unwrap_or_default();
+        vec![
+            ("code", problem.code.clone()),
+            ("severity", problem.severity.name().to_owned()),
+            ("namespace", name(&problem.namespace)),
+            ("queue", name(&problem.queue)),
+        ]
+    };
+    // Problems of different users, inboxes or schedules can have the same labels.
+    let series = BTreeSet::from_iter(problems.iter().filter(|problem| !problem.muted).map(labels));
+    let help = "1 for each problem of a namespace, a user or a queue that the status lists and nobody has muted.";
+    page.gauges("problems", help, None, series.into_iter().map(|labels| (labels, 1)));
 }
 
 fn put_messages(page: &mut MetricsPage, metrics: &Metrics, replica: Option<&Replica>) {
@@ -105,6 +126,8 @@ fn put_namespaces(page: &mut MetricsPage, replica: &Replica) {
     page.gauges("namespace_stored", "What counts against a namespace's storage quota.", Some(Unit::Bytes), stored);
     let quotas = labelled().filter_map(|(labels, info)| Some((labels, info.quotas.storage_bytes?)));
     page.gauges("namespace_storage_quota", "A namespace's storage quota, if it has one.", Some(Unit::Bytes), quotas);
+    let unroutable = labelled().map(|(labels, info)| (labels, info.unroutable));
+    page.counters("namespace_messages_unroutable", "Publishes and dead letters that had no target.", None, unroutable);
 }
 
 /// Adds the cluster's message counters.
@@ -218,6 +241,8 @@ fn put_mqtt(page: &mut MetricsPage, mqtt: &MqttMetrics) {
     let help = "Messages that offline MQTT sessions have missed, because they had reached a limit.";
     page.counter("mqtt_offline_skipped_messages", help, mqtt.offline_skips.messages.get());
     page.counter("mqtt_relayed_messages", "Publishes at QoS 0 that bypassed the log.", mqtt.relayed.get());
+    let help = "Relayed publishes that had no subscriber.";
+    page.counter("mqtt_relay_unroutable_messages", help, mqtt.relay_unroutable.get());
     let help = "Deliveries of relayed publishes that were dropped, or that another server did not confirm.";
     page.counter("mqtt_relay_dropped_messages", help, mqtt.relay_dropped.get());
     let help = "MQTT incidents that were not logged, because there were too many.";

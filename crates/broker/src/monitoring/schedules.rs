@@ -32,7 +32,10 @@ pub(super) fn describe(name: &Name, stop: ScheduleStop<'_>, namespace: &str, fla
             Severity::Warning,
             "schedule_blocked",
             format!("is blocked: {reason}"),
-            format!("It tries again by itself. Remove the cause, or stop it with `restante schedule pause {name}{flag}`."),
+            format!(
+                "`restante schedule show {name}{flag}` names its destination. Create that, or make room in it, and the schedule \
+                 continues by itself. Or stop it with `restante schedule pause {name}{flag}`."
+            ),
         ),
         ScheduleStop::Skipping { queue, job, last, .. } => (
             Severity::Warning,

@@ -3,7 +3,7 @@
 //! A poll that finds no message is not in the log. So each server keeps its own pollers in memory, and
 //! [reports](crate::monitoring::pollers) them to the others. Nothing but monitoring depends on this.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -119,6 +119,13 @@ impl Pollers {
         let now = runtime::now();
         known.reported.insert(server, (report, now));
         known.reported.retain(|_, (report, at)| !report.is_empty() && now < *at + REPORT_LIFETIME);
+    }
+
+    /// The queues that some worker has polled recently, at any server.
+    pub fn queues(&self) -> BTreeSet<Id> {
+        let known = self.known.lock();
+        let reported = known.reported.values().flat_map(|(report, _)| report).map(|poller| poller.queue);
+        known.local.keys().copied().chain(reported).collect()
     }
 
     /// Adds the pollers of `queue` to its `stats`, and returns the first of them in the order of their labels.

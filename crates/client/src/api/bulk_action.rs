@@ -1,4 +1,4 @@
-//! Retrying, cancelling, deleting or running many jobs.
+//! Retrying, requeuing, cancelling, deleting or running many jobs.
 
 use std::collections::VecDeque;
 
@@ -6,6 +6,7 @@ use super::job_search::JobCounts;
 use super::manage::{PAGE_SIZE, mismatch};
 use super::queue::Queue;
 use crate::error::Error;
+use restante_proto::job::JobState;
 use restante_proto::job::search::{JobAction, JobChange, JobCursor, JobFilter};
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::{ErrorCode, MessageId};
@@ -49,15 +50,20 @@ pub struct BulkAction {
 }
 
 impl Queue {
-    /// Counts the jobs that match `filter` and that `action` [applies to](JobAction::states). It changes nothing yet.
+    /// Counts the jobs that match `filter` and that `action` [applies to](JobAction::applies_to). It changes nothing yet.
+    /// Cancelled jobs match only if the filter names that state.
     ///
     /// # Errors
     /// Those of [`Queue::count`]. A filter with none of the action's states is rejected with `InvalidSetting`.
     pub async fn bulk(&self, action: JobAction, filter: &JobFilter) -> Result<BulkAction, Error> {
         filter.check()?;
-        let states: Vec<_> = action.states().iter().copied().filter(|state| filter.has_state(*state)).collect();
+        let states = match filter.states.is_empty() {
+            true => action.states().to_vec(),
+            false => JobState::ALL.into_iter().filter(|it| action.applies_to(*it) && filter.has_state(*it)).collect(),
+        };
         if states.is_empty() {
-            let names = Vec::from_iter(action.states().iter().map(|state| state.name())).join(", ");
+            let possible = JobState::ALL.into_iter().filter(|state| action.applies_to(*state));
+            let names = Vec::from_iter(possible.map(JobState::name)).join(", ");
             let reason = format!("the filter's `state` has none of the states that this action changes: {names}");
             return Err(ErrorCode::InvalidSetting(reason).into());
         }
@@ -90,6 +96,11 @@ impl BulkAction {
     /// The jobs that matched at the start. They can change their state before it is their turn.
     pub fn counts(&self) -> &JobCounts {
         &self.counts
+    }
+
+    /// The filter, with only the states that the action changes.
+    pub fn filter(&self) -> &JobFilter {
+        &self.filter
     }
 
     /// What the steps so far have done.

@@ -214,7 +214,8 @@ impl JobHandle {
         }
     }
 
-    /// Removes the job. If it is running, its handler is [interrupted](crate::Job::interrupted) and can no longer ack it.
+    /// Cancels the job and the jobs that depend on it. If it is running, its handler is [interrupted](crate::Job::interrupted) and
+    /// can no longer ack it. [`JobHandle::retry`] undoes this until [`JobDetails::retry_until`].
     ///
     /// # Errors
     /// [`Error::Rejected`] with `WrongJobState` if the job has ended and is not recorded as cancelled, or a timeout.
@@ -222,8 +223,9 @@ impl JobHandle {
         self.queue.client.operate(Operation::CancelJob { queue: self.queue.name()?, job: self.id }).await.map(drop)
     }
 
-    /// Returns a dead letter to its queue with new attempts, or ends the backoff of a retrying job. Returns whether it
-    /// [could](crate::Changed::skipped). It also needs `manage` on the dead-letter queue.
+    /// Returns a dead letter to its queue with new attempts, ends the backoff of a retrying job, or brings back a cancelled job
+    /// with its cancelled dependents. Returns whether it could; [`JobHandle::retry_checked`] says why not. It also needs `manage` on
+    /// the dead-letter queue.
     ///
     /// # Errors
     /// The same as [`JobHandle::details`].
@@ -231,8 +233,8 @@ impl JobHandle {
         Ok(self.queue.change_jobs(JobAction::Retry, &[self.id]).await?.changed > 0)
     }
 
-    /// Removes a dead letter, or a job that is neither running nor ended, and returns whether it was one. It also needs `manage` on the
-    /// dead-letter queue.
+    /// Removes a dead letter, a cancelled job that is kept, or a job that is neither running nor ended, and returns whether it was
+    /// one. It also needs `manage` on the dead-letter queue.
     ///
     /// # Errors
     /// The same as [`JobHandle::details`].

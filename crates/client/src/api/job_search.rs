@@ -10,6 +10,7 @@ use crate::error::Error;
 use restante_proto::MessageId;
 use restante_proto::job::search::{JobCount, JobCursor, JobFilter, JobPage, JobSearch};
 use restante_proto::job::statistics::TaskStats;
+use restante_proto::messaging::idempotency::key_hash;
 use restante_proto::request::query::{Answer, Query};
 
 /// The result of [`Queue::count`].
@@ -26,6 +27,11 @@ impl JobCounts {
     pub fn total(&self) -> u64 {
         self.groups.iter().map(|group| group.jobs).fold(0, u64::saturating_add)
     }
+}
+
+/// The hash of a [unique key](crate::Message::unique), as [`JobFilter::unique_key`] takes it.
+pub fn unique_key_hash(key: impl AsRef<[u8]>) -> u128 {
+    key_hash(key.as_ref())
 }
 
 impl Client {

@@ -4,6 +4,7 @@ use restante_proto::Name;
 use restante_proto::messaging::sharing::Recipients;
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::request::query::{Answer, Page, Query};
+use restante_proto::routing::dry_run::{DryRun, DryRunSource};
 use restante_proto::routing::{
     Arguments, Binding, BindingInfo, BindingTarget, ConnectionId, ConnectionInfo, DeclaredQueueInfo,
     ExchangeDeclaration, ExchangeInfo, QueueDeclaration, RoutingAnswer, RoutingChange, RoutingOutcome, RoutingQuery,
@@ -50,6 +51,13 @@ impl Message {
     pub fn route(self, exchange: &str, routing_key: &str) -> Self {
         self.replace_header(headers::EXCHANGE, exchange).replace_header(headers::ROUTING_KEY, routing_key)
     }
+}
+
+fn routed(message: Message, exchange: &str, routing_key: &str) -> Result<Message, Error> {
+    if routing_key.len() > restante_proto::limits::ROUTING_KEY_BYTES_MAX {
+        return Err(Error::InvalidOptions("a routing key has at most 255 bytes"));
+    }
+    Ok(message.route(exchange, routing_key))
 }
 
 fn routing_answer(answer: Answer) -> Result<RoutingAnswer, Error> {
@@ -180,11 +188,18 @@ impl Routing {
         routing_key: &str,
         message: impl Into<Message>,
     ) -> Result<PublishAck, Error> {
-        if routing_key.len() > restante_proto::limits::ROUTING_KEY_BYTES_MAX {
-            return Err(Error::InvalidOptions("a routing key has at most 255 bytes"));
-        }
-        self.client
-            .send_to(Recipients::Exchange(exchange.to_owned()), message.into().route(exchange, routing_key))
-            .await
+        let message = routed(message.into(), exchange, routing_key)?;
+        self.client.send_to(Recipients::Exchange(exchange.to_owned()), message).await
+    }
+
+    /// Shows where [`Self::publish`] would deliver `message` now, like [`Client::dry_run`].
+    pub async fn dry_run(
+        &self,
+        exchange: &str,
+        routing_key: &str,
+        message: impl Into<Message>,
+    ) -> Result<DryRun, Error> {
+        let message = routed(message.into(), exchange, routing_key)?;
+        self.client.dry_run_at(DryRunSource::Exchange(exchange.to_owned()), &message).await
     }
 }

@@ -4,11 +4,12 @@ use std::any::Any;
 use std::fmt::{self, Display};
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures::future::{join_all, try_join_all};
+use futures::future::{Either, join_all, select, try_join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
@@ -16,6 +17,7 @@ use parking_lot::Mutex;
 use super::ack_and_send::AckFuture;
 use super::client::Client;
 use super::job::{Job, JobContext, Source, Verdict};
+use super::long_runs::UsualDurations;
 use super::queue_consumer::QueueConsumer;
 use crate::connection::shared::Shared;
 use crate::error::Error;
@@ -32,7 +34,7 @@ const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Runs the jobs of one or more queues under one limit on concurrency. Clones are handles to the same worker.
 ///
 /// * It extends the leases of running jobs, and [tells their handlers](Job::interrupted) if one is lost.
-/// * A job that is cancelled or times out keeps its lease, and so its key, until its handler has ended.
+/// * A job that is cancelled, is requeued or times out keeps its lease, and so its key, until its handler has ended.
 /// * It never runs two jobs of a queue with the same id or key at once, even if a lease is lost and the job is redelivered
 ///   while its first handler continues.
 /// * It runs no job of another queue beside a [suspect](crate::Delivery::is_suspect), so a further crash is blamed on the
@@ -67,7 +69,10 @@ struct Inner {
     sources: Vec<(usize, Arc<Source>)>,
     /// Empty once the worker is closed.
     consumers: Mutex<Vec<QueueConsumer>>,
+    /// One for each queue.
+    usual_durations: Vec<UsualDurations>,
     job_timeout: Option<Duration>,
+    stop_timeout: Option<Duration>,
     /// Held by the one task that waits for the session, so that a job does not wake all of them.
     receiving: tokio::sync::Mutex<()>,
 }
@@ -99,10 +104,32 @@ impl fmt::Debug for Worker {
 pub struct Slot {
     worker: Arc<Inner>,
     index: usize,
+    /// The position of the job's queue among those of the worker.
+    queue: usize,
     lease: LeaseId,
 }
 
 impl Slot {
+    /// Awaits the `handler` of this slot's `job`, and calls `report` with its running time if that becomes unusual.
+    ///
+    /// That is when the job has not reported [progress](Job::progress) for a minute, and has run four times as long as its task
+    /// usually does in this worker. The call is repeated at doubling intervals. [`Worker::run`] logs a warning in this way.
+    pub async fn watch<F: Future>(&self, job: &JobContext, handler: F, report: impl FnMut(Duration)) -> F::Output {
+        let started = runtime::now();
+        let usual = &self.worker.usual_durations[self.queue];
+        let task = job.task().unwrap_or_default();
+        let reports = || self.worker.shared.with_lazy_time(|state, _| state.session.progress_reports(self.lease));
+        let output = match select(pin!(handler), pin!(usual.watch(task, reports, report))).await {
+            Either::Left((output, _)) => output,
+            Either::Right((never, _)) => match never {},
+        };
+        // A job that hung until it was stopped must not make later ones look usual.
+        if job.interruption().is_none() {
+            usual.record(task, runtime::now().saturating_duration_since(started));
+        }
+        output
+    }
+
     /// Interrupts the handler with [`Interruption::TimedOut`], for a job that has a timeout of its own. The job ends with `nack`
     /// when the slot is dropped. A later call replaces `nack`. It does nothing if the job is settled or otherwise interrupted.
     pub fn time_out(&self, nack: Nack) {
@@ -173,10 +200,12 @@ impl Worker {
         Ok(Self(Arc::new(Inner {
             key: shared.with_and_notify(|state, now| state.session.add_worker(now, &keys, &options)),
             shared,
+            usual_durations: queues.iter().map(|_| UsualDurations::default()).collect(),
             queues,
             sources: consumers.iter().map(|consumer| (consumer.key, Arc::clone(&consumer.source))).collect(),
             consumers: Mutex::new(consumers),
             job_timeout: options.job_timeout,
+            stop_timeout: options.stop_timeout,
             receiving: tokio::sync::Mutex::new(()),
         })))
     }
@@ -222,7 +251,7 @@ impl Worker {
         });
         match next {
             NextWork::Start(Work { queue, slot, lease, delivery }) => {
-                let slot = Slot { worker: Arc::clone(&self.0), index: slot, lease };
+                let slot = Slot { worker: Arc::clone(&self.0), index: slot, queue, lease };
                 Poll::Ready(Some(Ok((Job::new(&sources[queue].1, lease, delivery), slot))))
             }
             NextWork::Pending => Poll::Pending,
@@ -236,7 +265,9 @@ impl Worker {
     /// A job is [finished](Job::finish) with the handler's [`Verdict`], where `()` is an ack. While its results wait for
     /// space, it keeps its lease and costs no attempt. It is [retried](Job::retry) if the handler returns `Err` or panics,
     /// or if a result is rejected for another reason. At the [job timeout](WorkerOptions::job_timeout), the handler's
-    /// future is dropped. After any other [interruption](JobContext::interrupted) the handler decides when to stop.
+    /// future is dropped. After any other [interruption](JobContext::interrupted), such as a cancel, a requeue or the queue's
+    /// timeout, it is dropped at the [stop timeout](WorkerOptions::stop_timeout). A job that runs [unusually long](Slot::watch) is
+    /// logged as a warning.
     ///
     /// The handlers run on the calling task, so spawn work that needs a core of its own. Dropping the future cancels them,
     /// which counts an attempt for each.
@@ -319,20 +350,14 @@ impl Worker {
 /// Runs a handler, and settles its job.
 async fn handle<V: Into<Verdict>, E: Display>(handler: impl Future<Output = Result<V, E>>, job: Job, slot: Slot) {
     let retry = |error| Verdict::Nack(Nack::Retry { delay_ms: None, error: Some(error) });
-    let handler = AssertUnwindSafe(handler).catch_unwind().map(|result| match result {
-        Ok(Ok(verdict)) => verdict.into(),
-        Ok(Err(error)) => retry(error.to_string()),
-        Err(panic) => retry(describe_panic(&*panic)),
-    });
-    let verdict = match slot.worker.job_timeout {
-        Some(timeout) => runtime::timeout(timeout, handler).await.ok(),
-        None => Some(handler.await),
+    let handler = async {
+        match AssertUnwindSafe(handler).catch_unwind().await {
+            Ok(Ok(verdict)) => verdict.into(),
+            Ok(Err(error)) => retry(error.to_string()),
+            Err(panic) => retry(describe_panic(&*panic)),
+        }
     };
-    let Some(verdict) = verdict else {
-        // The session's timer may not have fired yet.
-        slot.worker.change(|session, _| session.time_out_work(slot.worker.key, slot.index));
-        return drop(job);
-    };
+    let Some(verdict) = supervise(handler, &job.context(), &slot).await else { return drop(job) };
     let may_wait_for_space = !matches!(verdict, Verdict::Ack | Verdict::Nack(_));
     let finished = job.finish(verdict);
     drop(slot);
@@ -340,6 +365,33 @@ async fn handle<V: Into<Verdict>, E: Display>(handler: impl Future<Output = Resu
         // Dropping an error retries its job.
         drop(finished.await);
     }
+}
+
+/// Awaits a handler. Returns `None` if it was dropped at the job timeout or the stop timeout.
+async fn supervise(handler: impl Future<Output = Verdict>, job: &JobContext, slot: &Slot) -> Option<Verdict> {
+    let worker = &slot.worker;
+    let warn = |running: Duration| {
+        let running_s = running.as_secs();
+        tracing::warn!(queue = %job.queue(), job = %job.id(), task = job.task(), running_s, "a job is running unusually long");
+    };
+    let stop = async {
+        let Some(timeout) = worker.stop_timeout else { return std::future::pending().await };
+        let interruption = job.interrupted().await;
+        runtime::sleep(timeout).await;
+        tracing::warn!(queue = %job.queue(), job = %job.id(), %interruption, "dropping a handler that has not stopped");
+    };
+    let run = async {
+        match select(pin!(slot.watch(job, handler, warn)), pin!(stop)).await {
+            Either::Left((verdict, _)) => Some(verdict),
+            Either::Right(_) => None,
+        }
+    };
+    let Some(timeout) = worker.job_timeout else { return run.await };
+    runtime::timeout(timeout, run).await.unwrap_or_else(|_| {
+        // The session's timer may not have fired yet.
+        worker.change(|session, _| session.time_out_work(worker.key, slot.index));
+        None
+    })
 }
 
 fn describe_panic(panic: &(dyn Any + Send)) -> String {

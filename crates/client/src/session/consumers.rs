@@ -277,8 +277,12 @@ impl ClientSession {
                 consumer.epoch = Epoch(0);
                 self.retry_with_new_id(request);
             }
-            // Its grace period has passed. A new consumer takes its place, and its jobs are settled under the old id.
+            // Its grace period has passed, or an operator has disconnected it. A new consumer takes its place, and its jobs are
+            // settled under the old id.
             ErrorCode::ConsumerEnded if matches!(consumer.source, ConsumerSource::Queue { .. }) => {
+                if let Some(id) = consumer.leases() {
+                    self.change_leases(id, Leases::on_resume_refused);
+                }
                 self.unlink(key);
                 self.retry_with_new_id(request);
             }

@@ -122,6 +122,10 @@ impl ClientSession {
         if let Some(error) = self.interrupted(lease) {
             return self.respond(token, Err(error));
         }
+        // A dropped job does not show that its handler has ended. The end of its slot does.
+        if token.is_none() && self.jobs.leases.get(&lease.consumer).is_some_and(|it| it.is_unconfirmed(lease.tag.0)) {
+            return;
+        }
         if let Some(Nack::Decline { .. }) = nack
             && let Some(worker) = self.worker_of(lease.consumer)
         {
@@ -176,6 +180,11 @@ impl ClientSession {
         self.respond(replaced, Ok(Response::Done));
     }
 
+    /// Number of times that a worker's running handler has reported its progress.
+    pub fn progress_reports(&self, lease: LeaseId) -> u64 {
+        self.jobs.leases.get(&lease.consumer).map_or(0, |leases| leases.progress_reports(lease.tag.0))
+    }
+
     /// Completes with [`Response::LeaseEnded`] when the lease of an unsettled job has ended.
     pub fn watch_lease(&mut self, lease: LeaseId, token: Token) {
         self.change_leases(lease.consumer, |leases| leases.watch(lease.tag.0, token));
@@ -225,7 +234,7 @@ impl ClientSession {
         let Some(leases) = self.jobs.leases.get_mut(&id) else { return };
         answer_watches(leases, &mut self.outputs);
         match leases.owner {
-            None if leases.is_idle() => return drop(self.jobs.leases.remove(&id)),
+            None if leases.is_idle() && !leases.has_unconfirmed() => return drop(self.jobs.leases.remove(&id)),
             Some(key) if leases.is_closing && leases.is_idle() => return self.detach_if_settled(key),
             _ => {}
         }

@@ -2,11 +2,11 @@
 
 mod stops;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use rustc_hash::FxHashSet;
+use rustc_hash::FxHashMap;
 
 use self::stops::Stop;
 use super::Token;
@@ -123,8 +123,11 @@ pub(super) struct Leases {
     pub(super) confirms_stops: bool,
     /// The queue allowed only one attempt at the last delivery.
     pub(super) starts_once: bool,
-    /// The tags for which a worker's handler runs. They are never iterated.
-    handled: FxHashSet<u64>,
+    /// The tags for which a worker's handler runs, each with the number of its progress reports. They are never iterated.
+    handled: FxHashMap<u64, u64>,
+    /// Those of `handled` that were held when the cluster refused to resume the consumer. If an operator has disconnected it,
+    /// their jobs wait for the confirmation that the handlers have ended.
+    unconfirmed: BTreeSet<u64>,
     /// Those of `handled` that were interrupted.
     stops: BTreeMap<u64, Stop>,
     /// How long the cluster takes to answer a command. It rises at once and falls slowly.
@@ -340,6 +343,7 @@ impl Leases {
     pub(super) fn on_handled(&mut self, tag: u64) {
         self.stop_holding(tag, tag, None);
         self.interruptions.remove(&tag);
+        self.unconfirmed.remove(&tag);
     }
 
     /// Queues an ack with a result. The lease is extended until the result is stored.
@@ -359,6 +363,7 @@ impl Leases {
 
     /// Queues a report of progress. Returns the token of an unsent report that it replaces.
     pub(super) fn report_progress(&mut self, tag: u64, progress: String, token: Token) -> Option<Token> {
+        self.handled.entry(tag).and_modify(|reports| *reports += 1);
         let entry = Entry::new(tag, Settlement::Progress(progress), Some(token));
         let is_earlier = |it: &&mut Entry| it.tag == tag && matches!(it.settlement, Settlement::Progress(_));
         match self.unsent.iter_mut().rfind(is_earlier) {
@@ -368,6 +373,11 @@ impl Leases {
                 None
             }
         }
+    }
+
+    /// Number of times that a running handler has reported its progress.
+    pub(super) fn progress_reports(&self, tag: u64) -> u64 {
+        self.handled.get(&tag).copied().unwrap_or(0)
     }
 
     /// Answers `token` when the lease of an unsettled job has ended. A lease has at most one watcher.

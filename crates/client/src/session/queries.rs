@@ -92,5 +92,7 @@ fn answers(answer: &Answer, query: &Query) -> bool {
         Query::Dependencies { .. } => matches!(answer, Answer::Dependencies(_)),
         Query::Tasks(_) => matches!(answer, Answer::Tasks(_)),
         Query::Routing(_) => matches!(answer, Answer::Routing(_)),
+        Query::Why(_) => matches!(answer, Answer::Why(_)),
+        Query::Workers { .. } => matches!(answer, Answer::Workers { .. }),
     }
 }

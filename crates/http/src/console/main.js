@@ -7,7 +7,7 @@ import { clock, sentence } from "./lib/format.js";
 import { html, render, useErrorBoundary, useLayoutEffect, useRef, useState } from "./lib/preact.js";
 import { outdated, useResource } from "./lib/resource.js";
 import { href, route } from "./lib/router.js";
-import { identity, isAdmin, logOut, session, watchIdentity } from "./lib/session.js";
+import { featureLevel, identity, isAdmin, logOut, session, watchIdentity } from "./lib/session.js";
 import { Access } from "./pages/access.js";
 import { Account, Login } from "./pages/account.js";
 import { Connections, Exchange, Exchanges } from "./pages/amqp.js";
@@ -21,6 +21,7 @@ import { Schedule, Schedules } from "./pages/schedules.js";
 import { Servers } from "./pages/servers.js";
 import { Topic, Topics } from "./pages/topics.js";
 import { Usage } from "./pages/usage.js";
+import { Workers } from "./pages/workers.js";
 import { Verdict, healthOf } from "./parts/cluster.js";
 import { Button, Card, Empty, Icon, Loaded, Notice, PageHeader } from "./ui/basics.js";
 import { Overlays, closeDialog, perform } from "./ui/dialog.js";
@@ -32,6 +33,7 @@ const SECTIONS = [
   { id: "", title: "Overview", icon: "layout-dashboard", Page: Overview },
   { id: "queues", title: "Queues", icon: "layers", Page: Queues, Detail: Queue },
   { id: "jobs", title: "Jobs", icon: "circle-check", Page: Jobs, Detail: Job },
+  { id: "workers", title: "Workers", icon: "cpu", Page: Workers },
   { id: "schedules", title: "Schedules", icon: "clock", Page: Schedules, Detail: Schedule },
   { id: "topics", title: "Topics", icon: "radio-tower", Page: Topics, Detail: Topic },
   { id: "clients", title: "Clients", icon: "users", Page: Clients, Detail: Client },
@@ -126,6 +128,7 @@ function Boundary({ children }) {
 function Console() {
   const [id, name, tab] = route.use().segments;
   const cluster = useResource(identity().monitors_cluster ? "cluster" : null);
+  useLayoutEffect(() => featureLevel.set(cluster.data?.feature_level), [cluster.data?.feature_level]);
   const section = SECTIONS.find((section) => section.id === id);
   const Page = (name && section?.Detail) || section?.Page || NotFound;
   const key = href(id, (section?.Detail && name) || "");

@@ -120,6 +120,7 @@ path_extractor!(QueuePath(Name), "queue", parse_name);
 path_extractor!(ExchangePath(Name), "exchange", parse_name);
 path_extractor!(BindingPath(restante_proto::routing::Binding), "binding", Binding::parse_id);
 path_extractor!(ConnectionPath(Id), "connection", |text| parse_integer(text, "connection id").map(Id));
+path_extractor!(ConsumerPath(Id), "consumer", |text| parse_integer(text, "consumer id").map(Id));
 path_extractor!(CursorPath(Name), "cursor", parse_name);
 path_extractor!(LeasePath(Lease), "lease", str::parse::<Lease>);
 path_extractor!(TopicPath(Name), "topic", |text| Name::topic(text).map_err(invalid_name));

@@ -24,11 +24,12 @@ pub(crate) use self::routes::routes;
 pub mod json {
     pub use super::model::access::{CreatedToken, Namespaces, PermissionCheck, Roles, Token, Tokens, Users};
     pub use super::model::cluster::Cluster;
+    pub use super::model::dry_run::{DryRun, DryRunRoute};
     pub use super::model::usage::{Account, DeletedObjects, NamespaceStatus, StoredObject};
     pub use super::model::{
         AmqpConnection, AmqpConnections, AmqpQueue, Binding, Bindings, Change, ChangedJobs, Client, Clients,
         CreateTopicResponse, Cursor, Cursors, DelayedMessage, DeliveryOutcome, Dependencies, Dependency, Exchange,
         Exchanges, Job, JobCounts, Jobs, Message, PublishAck, QueueConsumers, QueuedMessage, Queues, Readied, Redriven,
-        Releases, Removed, Schedule, ScheduleRun, Schedules, SubscriptionPage, Tasks, Topic, Topics,
+        Releases, Removed, Schedule, ScheduleRun, Schedules, SubscriptionPage, Tasks, Topic, Topics, Workers,
     };
 }

@@ -7,9 +7,9 @@ use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
 use utoipa::openapi::{RefOr, Schema};
 
 use super::{
-    access, admin, clients, cursors, delayed, deliveries, events, frames, inbox, inbox_socket, job_search, jobs,
-    leases, messages, mqtt, overview, presence, queue_socket, queues, releases, replay, requests, retention, routing,
-    schedules, topics, usage,
+    access, admin, clients, controls, cursors, delayed, deliveries, events, frames, inbox, inbox_socket, job_recovery,
+    job_search, jobs, leases, messages, mqtt, overview, presence, queue_socket, queues, releases, replay, requests,
+    retention, routing, schedules, topics, usage, why, workers,
 };
 use crate::v1::model;
 
@@ -47,6 +47,7 @@ use crate::v1::model;
         retention::stats,
         retention::set_retry,
         retention::retained,
+        why::inbox,
         messages::open_producer,
         messages::get_producer,
         messages::put,
@@ -65,6 +66,7 @@ use crate::v1::model;
         queues::delete_message,
         queues::redrive,
         queues::consumers,
+        why::queue, controls::pause, controls::resume, controls::mute, controls::unmute, workers::list, workers::disconnect,
         topics::queue_subscriptions,
         topics::subscribe_queue,
         topics::unsubscribe_queue,
@@ -77,6 +79,7 @@ use crate::v1::model;
         leases::progress,
         job_search::list, job_search::count, job_search::change, job_search::tasks,
         jobs::get, jobs::find, jobs::result, jobs::dependencies, jobs::cancel, jobs::run, jobs::run_retries,
+        why::job, job_recovery::requeue, job_recovery::retry,
         releases::list, releases::announce, releases::declare_queue, releases::declare_schedule, releases::finish,
         releases::activate, releases::delete,
         schedules::list, schedules::put, schedules::get, schedules::pause, schedules::resume, schedules::run,
@@ -107,7 +110,7 @@ use crate::v1::model;
         cursors::commit,
         routing::exchanges, routing::declare_exchange, routing::exchange, routing::delete_exchange, routing::publish,
         routing::bindings, routing::bind, routing::unbind, routing::queue, routing::declare_queue,
-        routing::override_arguments, routing::connections, routing::close_connection,
+        routing::override_arguments, routing::connections, routing::close_connection, routing::dry_run,
         mqtt::sessions, mqtt::end_session, mqtt::list_retained, mqtt::get_retained, mqtt::delete_retained,
         clients::list,
         clients::register,
@@ -283,7 +286,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 176, "the number of documented operations changed");
+        assert_eq!(operations, 188, "the number of documented operations changed");
     }
 
     #[test]

@@ -116,6 +116,7 @@ impl Model {
             topics: topics.count(),
             users: users.count(),
             crosses_topics: self.namespaces[&id].crosses_topics,
+            unroutable: self.namespaces[&id].unroutable,
         }
     }
 }

@@ -1,16 +1,16 @@
 //! Finds, describes and searches jobs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use restante_proto::job::dependencies::{Dependency, JobRef};
+use restante_proto::job::dependencies::{Dependency, JobRef, OnFailure};
 use restante_proto::job::search::{
     JobCount, JobCursor, JobDetails, JobFilter, JobPage, JobSearch, error_kind, start_of,
 };
 use restante_proto::job::statistics::TaskStats;
 use restante_proto::job::{JobInfo, JobState};
 use restante_proto::messaging::sharing::Address;
-use restante_proto::request::command::task_and_payload;
+use restante_proto::request::command::{MESSAGE_GROUP, MESSAGE_KEY, header, task_and_payload};
 use restante_proto::request::query::Page;
 use restante_proto::security::auth::Actor;
 use restante_proto::security::permission::{Action, Kind};
@@ -18,9 +18,23 @@ use restante_proto::{ErrorCode, MessageId, Name, Offset, limits};
 
 use crate::answers::page;
 use crate::state::{Location, ensure};
-use crate::{Deadline, Delayed, Destination, JobKey, Model, Need, Node, Owner, Role, Slot, Status, Stored, Waiter};
+use crate::{
+    CancelledJob, Deadline, Delayed, Destination, JobKey, Model, Need, Node, Owner, Role, Status, Stop, Stored,
+    UniqueKey, WaitEnd, Waiter,
+};
+
+/// How a server hashes a key together with its user is not specified. The model only makes it differ from the plain key.
+fn shown_key((user, hash): &UniqueKey) -> u128 {
+    hash.wrapping_add(u128::from(user.is_some()) << 64)
+}
 
 impl Stored {
+    /// The start of one of its headers.
+    fn label(&self, name: &str) -> Option<String> {
+        let value = String::from_utf8_lossy(header(&self.message.content, name)?);
+        Some(value[..value.floor_char_boundary(limits::SHORT_ERROR_BYTES)].to_owned())
+    }
+
     /// The details of this copy in the state `info`, with its whole payload.
     pub(crate) fn details(&self, info: JobInfo) -> JobDetails {
         let arguments = self.message.content.slice_ref(task_and_payload(&self.message.content).1);
@@ -58,6 +72,7 @@ impl Model {
         // Release 0.2 does not find the dead letters of an earlier queue with this name.
         queued
             .or_else(scheduled)
+            .or_else(|| self.find_cancelled(of.id, id).map(Location::Cancelled))
             .or_else(dead)
             .or_else(recorded)
             .filter(|_| of.queue.spans(id) || !self.follows_previous_release())
@@ -78,6 +93,7 @@ impl Model {
             Location::Queued(offset) => Some(&of.messages[&offset]),
             Location::Scheduled(key) => Some(&self.scheduled[&key].stored),
             Location::DeadLetter(holder, offset) => Some(&self.destinations[&holder].messages[&offset]),
+            Location::Cancelled(key) => Some(&self.cancelled_jobs[&key].stored),
             Location::Recorded(_) => None,
         }
     }
@@ -99,6 +115,15 @@ impl Model {
                     if *is_waiting { (JobState::Waiting, None) } else { (JobState::Delayed, Some(due.utc(self.now))) };
                 stored.details(JobInfo { due, ..JobInfo::new(stored.message.id, state) })
             }
+            Location::Cancelled(key) => {
+                let CancelledJob { stored, since, .. } = &self.cancelled_jobs[&key];
+                stored.details(JobInfo {
+                    attempts: stored.history.attempts,
+                    error: stored.history.last_error.clone(),
+                    ended_at: Some(since.utc),
+                    ..JobInfo::new(stored.message.id, JobState::Cancelled)
+                })
+            }
             Location::DeadLetter(holder, offset) => {
                 let stored = &self.destinations[&holder].messages[&offset];
                 let dead = stored.history.dead_letter.clone().expect("it is a dead letter");
@@ -107,8 +132,56 @@ impl Model {
             }
             Location::Recorded(key) => of.queue.records[&key].details.clone(),
         };
-        let waiter = self.nodes.get(&self.job_key(of.id, job.info.id)).and_then(|node| node.waiter.as_ref());
-        JobDetails { wait: waiter.map(Waiter::progress), ..job }
+        let node = self.nodes.get(&self.job_key(of.id, job.info.id));
+        let copy = self.copy_at(of, at);
+        let label = |name| copy.filter(|it| it.key.is_some() || it.group != 0)?.label(name);
+        let retry_until = match at {
+            Location::Cancelled(key) => Some(Deadline::Elapsed(self.kept_until(of.id, key)).utc(self.now)),
+            _ => None,
+        };
+        JobDetails {
+            wait: node.and_then(|node| node.waiter.as_ref()).map(Waiter::progress),
+            priority: copy.map(|it| it.message.priority),
+            group: label(MESSAGE_GROUP),
+            key: label(MESSAGE_KEY),
+            unique_key: node.filter(|node| node.ended.is_none()).and_then(|node| node.unique.as_ref()).map(shown_key),
+            retry_until,
+            ..job
+        }
+    }
+
+    /// Like [`Self::job_at`], with its cause.
+    fn job_with_cause(&self, of: &Destination, at: Location) -> JobDetails {
+        let job = self.job_at(of, at);
+        JobDetails { cause: (!job.info.state.has_ended()).then(|| self.cause_at(of, at)), ..job }
+    }
+
+    /// The number of jobs that a cancel of `job` would end too, or that its retry would bring back.
+    fn affected(&self, actor: &Actor, job: JobKey, details: &JobDetails) -> u32 {
+        let is_affected = |dependent: &JobKey| {
+            let node = &self.nodes[dependent];
+            match details.retry_until {
+                Some(_) => {
+                    let is_kept =
+                        self.cancelled_jobs.iter().any(|(key, it)| (key.0, it.stored.message.id) == *dependent && it.follows_dependency);
+                    is_kept && node.waiter.as_ref().is_some_and(|it| it.end != Some(WaitEnd::Complete))
+                }
+                None => {
+                    !details.info.state.has_ended()
+                        && node.waiting().is_some_and(|it| it.wait.on_failure != OnFailure::Run)
+                }
+            }
+        };
+        let mut reached = BTreeSet::new();
+        let mut pending = vec![job];
+        while let Some(next) = pending.pop() {
+            // An acked job passes the verdict of its continuation on.
+            let passes_on = |it: &JobKey| self.nodes[it].continuation.is_some_and(|it| it.job == next);
+            let dependents = self.dependents(next).into_iter().filter(|it| is_affected(it) || passes_on(it));
+            pending.extend(dependents.filter(|it| reached.insert(*it)));
+        }
+        let is_shown = |job: &JobKey| self.queue_of(*job).is_some_and(|of| self.may_follow_jobs(actor, of));
+        reached.iter().filter(|it| is_affected(it) && is_shown(it)).count() as u32
     }
 
     fn queued_job(&self, of: &Destination, offset: Offset) -> JobDetails {
@@ -121,7 +194,8 @@ impl Model {
         match stored.status {
             Status::Leased(consumer, tag) => {
                 let lease = self.consumers[&consumer].leases[&tag];
-                job.info.state = if lease.is_cancelled { JobState::Cancelled } else { JobState::InFlight };
+                job.info.state =
+                    if lease.pending_stop() == Some(Stop::Cancel) { JobState::Cancelled } else { JobState::InFlight };
                 job.info.consumer = Some(consumer);
                 job.history.extend(lease.granted_at.map(|_| self.attempt(consumer, tag)));
             }
@@ -129,9 +203,7 @@ impl Model {
                 job.info.state = JobState::Retrying;
                 job.info.due = Some(Deadline::Elapsed(at).utc(self.now));
             }
-            Status::Waiting if stored.slot == Slot::Awaited || of.waits_for_key(offset) => {
-                job.info.state = JobState::Blocked
-            }
+            Status::Waiting if !stored.is_eligible() || of.waits_for_key(offset) => job.info.state = JobState::Blocked,
             Status::Waiting => {}
         }
         job
@@ -143,7 +215,7 @@ impl Model {
             || self.permits(actor, Action::Consume, Kind::Queue, &of.name)
     }
 
-    fn may_follow_jobs(&self, actor: &Actor, of: &Destination) -> bool {
+    pub(super) fn may_follow_jobs(&self, actor: &Actor, of: &Destination) -> bool {
         self.meets(actor, &Need::Jobs(of.name.clone()))
     }
 
@@ -151,7 +223,7 @@ impl Model {
         let of = self.queue(actor.namespace, queue)?;
         let row = self.job_key(of.id, id);
         let (mut job, sender) = match self.locate(of, id) {
-            Some(at) => (self.job_at(of, at), self.sender_at(of, at)),
+            Some(at) => (self.job_with_cause(of, at), self.sender_at(of, at)),
             // Those who wait for a job must be able to follow its continuations, even without records.
             None => match (self.job(of, id)?, self.nodes.get(&row)) {
                 (_, Some(node @ Node { ended: Some(state), .. }))
@@ -169,6 +241,10 @@ impl Model {
         ensure(self.shows_job(actor, of, id, sender), ErrorCode::NoSuchJob { id })?;
         let shown_bytes = if self.shows_input(actor, of, id, sender) { limits::SHOWN_PAYLOAD_BYTES_MAX } else { 0 };
         job.arguments = job.arguments.slice_ref(start_of(&job.arguments, shown_bytes));
+        if shown_bytes == 0 {
+            job = JobDetails { group: None, key: None, unique_key: None, ..job };
+        }
+        job.affected = self.affected(actor, row, &job);
         for dependent @ (_, id) in
             self.dependents(self.job_key(of.id, id)).into_iter().take(limits::DEPENDENTS_SHOWN_MAX)
         {
@@ -269,10 +345,18 @@ impl Model {
         let scheduled = scheduled.into_iter().map(Location::Scheduled);
         let queued = of.messages.keys().copied().map(Location::Queued);
         let dead = self.dead_letters(of).filter(|(_, it)| it.failed_in <= as_of).map(|(at, _)| at);
-        let ended =
-            of.queue.records.keys_where(|it| !it.is_replaced && it.details.info.state != JobState::DeadLettered);
-        let all = scheduled.chain(queued).chain(dead).chain(ended.into_iter().rev().map(Location::Recorded));
-        let mut jobs = Vec::from_iter(all.map(|at| self.job_at(of, at)));
+        // The record of a cancel is left out while the job is kept, and once it was retried.
+        let ended = of.queue.records.iter().rev().filter(|(key, it)| match it.details.info.state {
+            JobState::DeadLettered => false,
+            JobState::Cancelled => self.locate(of, it.details.info.id) == Some(Location::Recorded(**key)),
+            _ => !it.is_replaced,
+        });
+        let ended = ended.map(|(key, _)| Location::Recorded(*key));
+        let mut kept = Vec::from_iter(self.cancelled_in(of.id).filter(|(_, it)| it.stored.failed_in <= as_of));
+        kept.sort_by_key(|(_, it)| it.stored.message.id);
+        let kept = kept.into_iter().map(|(key, _)| Location::Cancelled(*key));
+        let all = scheduled.chain(queued).chain(dead).chain(ended).chain(kept);
+        let mut jobs = Vec::from_iter(all.map(|at| self.job_with_cause(of, at)));
         jobs.retain(|job| job.info.id.index() <= as_of && filter.matches(job));
         jobs.iter_mut().for_each(JobDetails::shorten);
         jobs

@@ -11,6 +11,7 @@ mod schedules;
 mod sessions;
 mod statistics;
 mod usage;
+mod why;
 
 use std::collections::BTreeMap;
 
@@ -18,13 +19,14 @@ use bytes::Bytes;
 use restante_proto::messaging::retention::Bookmark;
 use restante_proto::messaging::sharing::Address;
 use restante_proto::monitoring::cluster::{Health, NamespaceStatus};
+use restante_proto::monitoring::explanation::WhySubject;
 use restante_proto::monitoring::history;
-use restante_proto::request::query::{Answer, Page, PresenceChanges, Query, Subscription};
+use restante_proto::request::query::{Answer, ConsumerInfo, Page, PresenceChanges, Query, Subscription};
 use restante_proto::security::auth::{Actor, AuthFailure};
 use restante_proto::security::ownership::SharedObject;
 use restante_proto::security::permission::{Action, Kind};
 use restante_proto::wire::client::{Delivery, Subscriber};
-use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, Timestamp, limits};
+use restante_proto::{ConsumerId, ErrorCode, Id, Name, NamespaceId, Offset, Timestamp, limits};
 
 pub use self::normalize::normalize;
 use crate::state::ensure;
@@ -62,7 +64,9 @@ impl Model {
             Query::Peek { queue, .. } | Query::Job { queue, .. } => self.check_exclusive_user(actor, queue)?,
             Query::Scheduled { to: Some(Address::Queue(queue)), .. } => self.check_exclusive_user(actor, queue)?,
             Query::Jobs(search) => self.check_exclusive_user(actor, &search.queue)?,
-            Query::JobDetails(job) | Query::Dependencies { job, .. } => self.check_exclusive_user(actor, &job.queue)?,
+            Query::JobDetails(job) | Query::Dependencies { job, .. } | Query::Why(WhySubject::Job(job)) => {
+                self.check_exclusive_user(actor, &job.queue)?
+            }
             _ => {}
         }
         let answer = match query {
@@ -148,6 +152,11 @@ impl Model {
                 let consumers = ids.filter(|id| Some(age(*id)) > after.map(age)).map(|id| self.consumer_info(id));
                 Answer::Consumers(page(consumers, *limit, limits::QUERY_RESULTS_MAX))
             }
+            Query::Workers { after, limit } => {
+                let consumers = page(self.list_workers(actor, after.as_ref()), *limit, limits::QUERY_RESULTS_MAX);
+                Answer::Workers { consumers, pollers: Vec::new() }
+            }
+            Query::Why(subject) => Answer::Why(self.explain(actor, subject)?),
             Query::Cursors { topic, after, limit } => {
                 let log = self.topic_log(namespace, topic)?;
                 let names = log.topic.cursors.keys().filter(|name| Some(*name) > after.as_ref());
@@ -171,7 +180,7 @@ impl Model {
                 idempotency_window_ms: self.quotas.idempotency_window_ms,
             },
             Query::Usage(query) => Answer::Usage(self.answer_usage(actor, query)),
-            Query::Routing(query) => Answer::Routing(self.answer_routing(actor, query).into()),
+            Query::Routing(query) => Answer::Routing(self.answer_routing(actor, query)?.into()),
             Query::Quotas => Answer::Quotas(self.quotas),
             Query::Access(query) => Answer::Access(self.answer_access(actor, query)?),
             Query::Overview(query) => Answer::Overview(self.overview(actor, query)),
@@ -205,6 +214,18 @@ impl Model {
     fn visible(&self, actor: &Actor, role: Role, after: Option<&Name>) -> impl Iterator<Item = &Destination> {
         let visible = self.all(actor.namespace, role).filter(|it| Some(&it.name) > after && self.is_visible(actor, it));
         BTreeMap::from_iter(visible.map(|it| (&it.name, it))).into_values()
+    }
+
+    /// The consumers of the queues that the actor may see, by the name of their queue and then by age.
+    fn list_workers(&self, actor: &Actor, after: Option<&(Name, ConsumerId)>) -> Vec<(Name, ConsumerInfo)> {
+        let after = after.map(|(queue, id)| (queue, self.id_base.strip(*id)));
+        let mut workers = Vec::new();
+        for of in self.visible(actor, Role::Queue, None) {
+            let ids = self.consumers_of(of.id).into_iter();
+            let following = ids.filter(|id| Some((&of.name, self.id_base.strip(*id))) > after);
+            workers.extend(following.map(|id| (of.name.clone(), self.consumer_info(id))));
+        }
+        workers
     }
 
     fn visible_topics(&self, actor: &Actor) -> impl Iterator<Item = &Name> {

@@ -1,8 +1,9 @@
 //! Removes from an answer what the log does not determine.
 
-use restante_proto::job::search::JobCursor;
+use restante_proto::job::search::{JobCursor, JobDetails};
 use restante_proto::messaging::sharing::Address;
 use restante_proto::monitoring::cluster::Health;
+use restante_proto::monitoring::explanation::Step;
 use restante_proto::monitoring::overview::{Details, Item};
 use restante_proto::request::query::{Answer, CursorInfo, QueueInfo, Rates, Scheduled, Stats};
 use restante_proto::security::access::AccessAnswer;
@@ -16,6 +17,8 @@ use crate::answers::messages::PUBLISHES;
 /// - the next occurrences of a schedule, which a server computes from its zone data;
 /// - ages, stalls and idle times, which grow between entries;
 /// - the rest of a pause and the recent attempts of a task, which shrink between entries;
+/// - the mutes that end by themselves, and the hash of a unique key, which can depend on its user;
+/// - all of an explanation but the cause and the number of the messages of each wait;
 /// - the cursor of a search, and the log index at which it began;
 /// - presence changes, of which a server buffers the latest. Compare those with [`Event::Presence`](crate::Event);
 /// - the order of a user's permissions and of the topics of scheduled publishes, and so the publishes on a page that
@@ -24,6 +27,10 @@ use crate::answers::messages::PUBLISHES;
 /// The order of an overview by rate is not predicted either, but the answer does not show how it was sorted.
 pub fn normalize(answer: Answer) -> Answer {
     Normalizer { keeps_ages: false }.answer(answer)
+}
+
+pub(crate) fn without_hash(job: &mut JobDetails) {
+    job.unique_key = job.unique_key.map(|_| 0);
 }
 
 /// Ages can be compared if the answer is as of the last entry.
@@ -41,8 +48,21 @@ impl Normalizer {
                 self.queue(queue);
             }
             Answer::Jobs(page) => {
+                page.jobs.iter_mut().for_each(without_hash);
                 self.age(&mut page.as_of);
                 page.next = page.next.map(|_| JobCursor::start(page.as_of));
+            }
+            Answer::JobDetails(job) => without_hash(job),
+            Answer::Why(explanation) => {
+                for wait in &mut explanation.waits {
+                    wait.steps = Vec::from_iter(wait.steps.first().map(|it| Step::new(it.cause, it.queue.clone())));
+                    wait.advice.clear();
+                }
+                explanation.waits.sort_by_key(|wait| wait.steps.first().map(|first| first.cause));
+            }
+            Answer::Workers { consumers, pollers } => {
+                consumers.items.iter_mut().for_each(|(_, consumer)| self.age(&mut consumer.stalled_ms));
+                pollers.clear();
             }
             Answer::Tasks(tasks) if !self.keeps_ages => tasks.iter_mut().for_each(|it| {
                 it.recent = Default::default();
@@ -102,6 +122,7 @@ impl Normalizer {
 
     fn queue(self, queue: &mut QueueInfo) {
         queue.paused_for_ms.take_if(|_| !self.keeps_ages);
+        queue.mutes.retain(|mute| self.keeps_ages || mute.remaining_ms.is_none());
         self.stats(&mut queue.stats);
     }
 

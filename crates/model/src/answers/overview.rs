@@ -91,6 +91,7 @@ impl Model {
             results: queue.queue.results().count() as u64,
             result_bytes: queue.queue.result_bytes(),
             limited_by: self.limited_by(queue),
+            waiting: self.scheduled_for(queue.id).filter(|it| it.is_waiting).count() as u64,
             max_messages: limit.messages,
             max_bytes: limit.bytes,
             fullness_ppm: (used.messages * 1_000_000 / limit.messages).max(used.bytes * 1_000_000 / limit.bytes),

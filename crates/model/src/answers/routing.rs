@@ -7,7 +7,7 @@ use restante_proto::routing::{BUILT_IN_EXCHANGES, BindingInfo, ExchangeInfo, Rou
 use restante_proto::security::auth::Actor;
 use restante_proto::security::ownership::SharedObject;
 use restante_proto::security::permission::{Action, Kind};
-use restante_proto::{Name, NamespaceId};
+use restante_proto::{ErrorCode, Name, NamespaceId};
 
 use super::page;
 use crate::state::valid_name;
@@ -18,9 +18,10 @@ fn user_name(owner: &Owner) -> Option<Name> {
 }
 
 impl Model {
-    pub(super) fn answer_routing(&self, actor: &Actor, query: &RoutingQuery) -> RoutingAnswer {
+    pub(super) fn answer_routing(&self, actor: &Actor, query: &RoutingQuery) -> Result<RoutingAnswer, ErrorCode> {
         let namespace = actor.namespace;
-        match query {
+        Ok(match query {
+            RoutingQuery::DryRun(request) => RoutingAnswer::DryRun(self.answer_dry_run(actor, request)?),
             RoutingQuery::Exchange(name) => RoutingAnswer::Exchange(self.exchange_info(namespace, name)),
             RoutingQuery::Exchanges { after, limit } => {
                 let mut names = BTreeSet::from(BUILT_IN_EXCHANGES.map(|(name, _)| valid_name(name)));
@@ -46,7 +47,7 @@ impl Model {
                 let page = page(self.list_connections(actor, *after), *limit, QUERY_RESULTS_MAX);
                 RoutingAnswer::Connections(page.items, page.more)
             }
-        }
+        })
     }
 
     fn exchange_info(&self, namespace: NamespaceId, name: &Name) -> Option<ExchangeInfo> {

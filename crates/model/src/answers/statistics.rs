@@ -1,13 +1,14 @@
 //! Descriptions of destinations, consumers and cursors. Ages are as of the last entry, and rates are 0.
 
 use restante_proto::messaging::retention::Bookmark;
+use restante_proto::queue::controls::Mute;
 use restante_proto::request::query::{
     ConsumerInfo, Counters, CursorInfo, InboxInfo, QueueInfo, QueueLimit, Stats, TopicDetails, TopicLog,
 };
 use restante_proto::wire::client::TopicInfo;
 use restante_proto::{ConsumerId, ErrorCode, Name, NamespaceId, Offset};
 
-use crate::{Cursor, Destination, Model, ModelConsumer, Role, Status, Stored};
+use crate::{Cursor, Destination, Model, ModelConsumer, Role, Slot, Status, Stored};
 
 impl Model {
     /// The statistics of an inbox, a queue or a retained topic.
@@ -61,7 +62,18 @@ impl Model {
             pollers: Vec::new(),
             waiting: self.scheduled_for(queue.id).filter(|it| it.is_waiting).count() as u64,
             paused_for_ms: queue.queue.paused_until.0.checked_sub(self.now.elapsed.0).filter(|millis| *millis > 0),
+            pauses: queue.queue.pauses.iter().cloned().collect(),
+            paused_jobs: queue.messages.values().filter(|it| it.slot == Slot::Paused).count() as u64,
+            mutes: self.mutes(queue),
+            cancelled_jobs: self.cancelled_in(queue.id).count() as u64,
         }
+    }
+
+    /// The mutes of a queue that have not ended.
+    fn mutes(&self, of: &Destination) -> Vec<Mute> {
+        let now = self.now.elapsed;
+        let running = of.queue.mutes.iter().filter(|(_, until)| until.is_none_or(|until| until > now));
+        running.map(|(problem, until)| Mute { problem: *problem, remaining_ms: until.map(|it| it.0 - now.0) }).collect()
     }
 
     /// The limit that keeps a queue from leasing its ready messages, if there is one.

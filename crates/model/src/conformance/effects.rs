@@ -17,7 +17,7 @@ use restante_state::{self as actual, Effect, Principal};
 
 use crate::{
     BatchOutcome, Cause, Delayed, Destination, Ending, Event, Message, Model, Owner, Place, Removal, Response, Step,
-    Tracked, Work, WorkReport, WorkReports,
+    Stop, Tracked, Work, WorkReport, WorkReports,
 };
 
 /// Stands for one of the jobs that a `JobsEnded` effect must name.
@@ -128,7 +128,9 @@ fn ended_job(event: &Event) -> Option<MessageId> {
     match event {
         Event::Removed { place: Place { address: Address::Queue(_), .. }, stored, .. }
         | Event::Unscheduled { delayed: Delayed { to: Address::Queue(_), stored, .. }, .. } => Some(stored.message.id),
-        Event::LeaseCancelled { message, .. } => Some(message.id),
+        Event::LeaseCancelled { message, .. } | Event::LeaseStopped { message, stop: Stop::Cancel, .. } => {
+            Some(message.id)
+        }
         _ => None,
     }
 }
@@ -285,7 +287,7 @@ fn effect(event: &Event, caller: Option<(Origin, Principal)>) -> Option<Effect> 
         Event::LeaseEnded { consumer, tag, cause: cause @ (Ending::Expired | Ending::Cancelled), .. } => {
             Effect::LeasesExpired { consumer, tags: tag.into(), cancelled: cause == Ending::Cancelled }
         }
-        Event::LeaseCancelled { consumer, tag, .. } => {
+        Event::LeaseCancelled { consumer, tag, .. } | Event::LeaseStopped { consumer, tag, is_repeated: false, .. } => {
             Effect::LeasesExpired { consumer, tags: tag.into(), cancelled: true }
         }
         Event::Disconnected { link, server, .. } => Effect::ConsumerDetached { link, server },

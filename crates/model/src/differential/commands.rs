@@ -25,7 +25,7 @@ use crate::{Producer, Role};
 pub(super) type DrawCommand = fn(&Draw<'_>) -> Option<Bytes>;
 
 /// The kinds of command, with their usual weights.
-pub(super) const KINDS: [(usize, DrawCommand); 26] = [
+pub(super) const KINDS: [(usize, DrawCommand); 27] = [
     (14, |draw| draw.send_with_options()),
     (6, |draw| draw.send_plain()),
     (3, |draw| draw.ack_and_send()),
@@ -36,6 +36,7 @@ pub(super) const KINDS: [(usize, DrawCommand); 26] = [
     (2, |draw| draw.attach_worker()),
     (12, |draw| draw.flow_command()),
     (4, |draw| draw.operate(draw.job_operation())),
+    (12, |draw| draw.operate(draw.incident_operation()?)),
     (3, |draw| draw.operate(draw.schedule_operation())),
     (6, |draw| draw.operate(draw.release_operation())),
     (4, |draw| encode(Command::AdvanceSchedule(draw.step()?), &[])),

@@ -7,6 +7,7 @@ mod bulk;
 mod commands;
 mod connections;
 mod draw;
+mod incidents;
 mod jobs;
 mod operations;
 mod prefix;

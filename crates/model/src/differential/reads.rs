@@ -1,6 +1,8 @@
 //! Compares what the broker reads from the state machine with the model.
 
 use restante_proto::job::search::JobSearch;
+use restante_proto::limits::STANDSTILL_MS;
+use restante_proto::monitoring::explanation::{Step, WhySubject};
 use restante_proto::monitoring::overview::{Details, Item, Listing, Overview};
 use restante_proto::request::query::{Answer, Query};
 use restante_proto::security::access::AccessQuery;
@@ -12,7 +14,7 @@ use restante_state::{RequestError, Scan};
 use super::draw::Draw;
 use super::replica::Replica;
 use crate::answers::jobs::sum_counts;
-use crate::answers::normalize::Normalizer;
+use crate::answers::normalize::{Normalizer, without_hash};
 use crate::{Attachment, Messages, Model, Role};
 
 /// Compares a random sample of reads.
@@ -51,6 +53,11 @@ pub(super) fn compare(replica: &Replica, draw: &Draw<'_>, has_routing: bool) {
     };
     if let Some(grants) = grants {
         (0..5).for_each(|_| compare_query(replica, model, &grants, &draw.query()));
+        compare_query(replica, model, &grants, &Query::Routing(draw.dry_run(has_routing).into()));
+        compare_query(replica, model, &grants, &draw.explanation_query());
+        // The model does not predict standstills, but the scan must succeed in every state.
+        let later = Time(model.now.elapsed.0 + draw.dice.pick(&[0, 2 * STANDSTILL_MS]));
+        state.finish(Scan::standstills(&grants, later, drop)).expect("a readable checkpoint");
         if has_routing {
             (0..2).for_each(|_| compare_query(replica, model, &grants, &Query::Routing(draw.routing_query().into())));
         }
@@ -87,9 +94,24 @@ fn compare_query(replica: &Replica, model: &Model, grants: &Grants, query: &Quer
     if let (Query::Jobs(search), Ok(_)) = (query, &expected) {
         compare_search(replica, model, grants, search);
     }
+    if let (Query::Why(WhySubject::Job(_)), Ok((Answer::Why(actual), _)), Ok((Answer::Why(expected), _))) =
+        (query, &actual, &expected)
+    {
+        compare_chain(query, &actual.waits[0].steps, &expected.waits[0].steps);
+    }
     let has_order = !matches!(query, Query::Scheduled { to: None, .. });
     let comparable = |(answer, messages)| (normalizer.answer(answer), has_order.then_some(messages));
     assert_eq!(actual.map(comparable), expected.map(comparable), "{query:?}: the model's answer is on the right");
+}
+
+/// The state machine continues a chain with examples, which the model does not predict.
+fn compare_chain(query: &Query, actual: &[Step], expected: &[Step]) {
+    let link = |step: &Step| (step.cause, step.queue.clone(), step.job);
+    assert_eq!(
+        Vec::from_iter(actual.iter().take(expected.len()).map(link)),
+        Vec::from_iter(expected.iter().map(link)),
+        "{query:?}: the model's chain is on the right"
+    );
 }
 
 /// Reads all pages of a search. They are so small that counts need several too.
@@ -116,6 +138,7 @@ fn compare_search(replica: &Replica, model: &Model, grants: &Grants, search: &Jo
             as_of,
         );
     }
+    jobs.iter_mut().chain(&mut expected.jobs).for_each(without_hash);
     assert_eq!(
         (jobs, sum_counts(counts)),
         (expected.jobs, expected.counts),

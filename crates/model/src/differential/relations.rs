@@ -8,6 +8,7 @@ use restante_proto::job::search::{JobAction, JobChange, JobCursor, JobFilter, Jo
 use restante_proto::job::{JobState, headers};
 use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::messaging::sharing::{SendOptions, Target};
+use restante_proto::monitoring::explanation::WaitReason;
 use restante_proto::queue::{Nack, QueueSetting, Settlement};
 use restante_proto::request::command::{Command, decode_content, encode_content};
 use restante_proto::request::operation::Operation;
@@ -24,11 +25,12 @@ impl Draw<'_> {
     pub(super) fn flow_command(&self) -> Option<Bytes> {
         let dice = self.dice;
         let queue = self.busy_queue();
-        match dice.below(28) {
+        match dice.below(33) {
             _ if self.producer().is_none() => self.operate(Operation::OpenProducer { name: valid_name(ANONYMOUS) }),
             0..9 => self.send_related(),
             9..12 => self.send_unique(),
-            12..18 | 24.. => self.finish_job().or_else(|| {
+            28.. => self.operate(self.incident_operation()?),
+            12..18 | 24..28 => self.finish_job().or_else(|| {
                 let request_id = self.request_id();
                 let label = self.label();
                 encode(
@@ -68,7 +70,7 @@ impl Draw<'_> {
     }
 
     /// Usually a job whose node satisfies `condition`.
-    fn related(&self, condition: fn(&Node) -> bool) -> Option<JobRef> {
+    pub(super) fn related(&self, condition: fn(&Node) -> bool) -> Option<JobRef> {
         if self.dice.one_in(12) {
             return Some(self.any_job());
         }
@@ -79,7 +81,7 @@ impl Draw<'_> {
         self.dice.choose(jobs)
     }
 
-    fn any_job(&self) -> JobRef {
+    pub(super) fn any_job(&self) -> JobRef {
         let known = self.existing(Role::Queue).filter(|_| !self.dice.one_in(6)).and_then(|of| {
             Some((of.name.clone(), self.dice.choose(self.model.search(of, &JobFilter::default(), u64::MAX))?.info.id))
         });
@@ -179,7 +181,7 @@ impl Draw<'_> {
         encode(Command::Settle { request_id: self.request_id(), consumer, started, settlements, prefetch: None }, &[])
     }
 
-    fn as_of(&self) -> Option<u64> {
+    pub(super) fn as_of(&self) -> Option<u64> {
         self.dice.one_in(3).then(|| self.model.applied.saturating_sub(self.dice.pick(&[0, 1, 2, 5, 20])))
     }
 
@@ -232,6 +234,11 @@ impl Draw<'_> {
             until: time(),
             error: text(&["€", "LINE", "Timeout: after # s", "dependenc", ""]),
             text: text(&["JOB", "2", "€", "end"]),
+            group: dice.one_in(10).then(|| dice.pick(&["0", "0", "1", ""]).to_owned()),
+            key: dice.one_in(10).then(|| dice.pick(&["x", "y"]).to_owned()),
+            unique_key: dice.one_in(10).then(|| dice.pick(&[0, 0, 1])),
+            priority: dice.one_in(10).then(|| dice.pick(&[0, 1, 3])),
+            reason: dice.one_in(6).then(|| dice.pick(&WaitReason::ALL)),
         }
     }
 }

@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use restante_proto::Name;
+use restante_proto::messaging::session::QOS_HEADER;
 use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::request::command::{Command, Headers, encode_content};
 use restante_proto::request::operation::Operation;
 use restante_proto::request::run::{KeyHash, SendGroup};
+use restante_proto::routing::dry_run::{DryRunRequest, DryRunSource};
 use restante_proto::routing::{
     Arguments, Binding, BindingTarget, ConnectionId, ConnectionLabel, ExchangeDeclaration, ExchangeKind, RoutingChange,
     RoutingQuery, Value, WHEN_FULL, headers,
@@ -28,6 +30,7 @@ pub(super) const KINDS: &[(usize, DrawCommand)] = &[
     (7, |draw| draw.set_message_rules()),
     (12, |draw| draw.send_ranked()),
     (4, |draw| draw.reject_leases()),
+    (6, |draw| draw.operate(draw.incident_operation()?)),
     (4, |draw| draw.change_routing(draw.exchange_change())),
     (7, |draw| draw.change_routing(RoutingChange::Bind(draw.binding()))),
     (1, |draw| draw.change_routing(RoutingChange::Unbind(draw.existing_binding()))),
@@ -227,6 +230,23 @@ impl Draw<'_> {
         let groups = vec![SendGroup { to, count, options: Some(Box::new(options)), keys }];
         let sizes = contents.iter().map(|content| content.len() as u32).collect();
         encode(Command::SendBatch { producer, sequence, confirmed, groups, sizes }, &contents)
+    }
+
+    pub(super) fn dry_run(&self, has_routing: bool) -> RoutingQuery {
+        let dice = self.dice;
+        let (source, mut headers) = if has_routing && !dice.one_in(3) {
+            let Binding { source, key, .. } = self.existing_binding();
+            let exchange = dice.rarely(|| self.exchange_or_default()).unwrap_or(source.to_string());
+            let content = self.routed_content(Some(&exchange), &if self.flag() { key } else { self.routing_key() });
+            let owned = headers::pairs(&content).map(|(name, value)| (name.to_owned(), value.to_owned()));
+            (DryRunSource::Exchange(exchange), owned.collect())
+        } else {
+            (DryRunSource::Topic(dice.rarely(|| self.filter()).unwrap_or_else(|| self.topic())), self.headers())
+        };
+        if dice.one_in(4) {
+            headers.insert(0, (QOS_HEADER.to_owned(), "0".to_owned()));
+        }
+        RoutingQuery::DryRun(DryRunRequest { source, headers, payload_bytes: dice.pick(&[0, 1, 5, 300, 20_000]) })
     }
 
     pub(super) fn routing_query(&self) -> RoutingQuery {

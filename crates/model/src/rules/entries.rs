@@ -219,6 +219,7 @@ impl Model {
             self.enforce_limits(id);
             if role == Role::Queue {
                 self.expire_results(id);
+                self.expire_cancelled(id);
                 self.regroup(id);
                 self.dispatch(id);
             }

@@ -137,6 +137,9 @@ impl Model {
             DeleteLastValues { filter } => return Ok(self.delete_last_values(namespace, &filter)),
             RunNow { queue, job } => return self.run_now(self.queue(namespace, &queue)?.id, job),
             ChangeJobs(change) => return self.change_jobs(&call.actor, &change),
+            DisconnectConsumer { queue, consumer } => {
+                return self.disconnect_consumer(self.queue(namespace, &queue)?.id, consumer);
+            }
             PutSchedule { name, schedule } => return self.put_schedule(call, name, *schedule),
             RunSchedule { name } => return self.run_schedule(self.changeable_schedule(&call.actor, &name)?, call.id),
             AnnounceRelease(announcement) => return self.announce_release(call, *announcement),
@@ -166,6 +169,12 @@ impl Model {
             CreateTopic { topic } => self.ensure_topic(call, &Name::topic(&topic).map_err(malformed)?)?,
             CancelJob { queue, job } => self.cancel_job(&call.actor, self.queue(namespace, &queue)?.id, job)?,
             PauseQueue { queue, duration_ms } => self.pause_queue(self.queue(namespace, &queue)?.id, duration_ms),
+            PauseJobs { queue, target, paused } => {
+                self.pause_jobs(self.queue(namespace, &queue)?.id, target, paused)?
+            }
+            MuteProblem { queue, problem, muted, duration_ms } => {
+                self.mute_problem(self.queue(namespace, &queue)?.id, problem, muted, duration_ms)
+            }
             PauseSchedule { name, paused } => {
                 self.pause_schedule(self.changeable_schedule(&call.actor, &name)?, paused)
             }

@@ -118,6 +118,7 @@ impl Model {
         for id in due_in_order(&self.destinations, self.now.elapsed, |it| it.queue.review_at) {
             if self.fires(Work::QueueTimers, self.destinations[&id].queue.review_at, id) {
                 self.expire_results(id);
+                self.expire_cancelled(id);
                 self.dead_letter_declined(id);
                 self.entry.to_review.insert(id);
             }

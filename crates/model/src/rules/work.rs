@@ -46,7 +46,7 @@ impl Model {
     }
 
     /// How reports name a destination or a consumer. A restore does not change it.
-    pub(super) fn log_of(&self, id: Id) -> u64 {
+    pub(crate) fn log_of(&self, id: Id) -> u64 {
         self.id_base.strip(id).0
     }
 
@@ -120,6 +120,7 @@ impl Model {
         self.entry.work.stored += self.nodes.values().map(|node| node.rows()).sum::<u64>()
             + self.bindings.count()
             + self.exchanges.count()
+            + self.cancelled_jobs.count()
             + self.dead_letters.count()
             + self.parked_letters.count();
         self.entry.work.commands = commands;
@@ -172,6 +173,7 @@ impl Model {
                 (Work::Review, _) => _ = self.entry.to_review.insert(id),
                 (Work::DeletedLetters, _) => self.discard_letters(id),
                 (Work::DeletedParkedLetters, _) => self.discard_parked(id),
+                (Work::CancelledJobs, _) => self.discard_all_cancelled(id),
                 (Work::Release, _) => self.release_remains(id),
                 (_, Some(Rest::Cancellation(rest))) => _ = self.drop_scheduled(rest),
                 (_, Some(Rest::After(roles, after))) => self.apply_quotas(roles, after),

@@ -19,6 +19,8 @@ pub struct Namespace {
     pub quotas: NamespaceQuotas,
     /// Whether its topics and `amq.topic` meet.
     pub crosses_topics: bool,
+    /// Number of its publishes and dead letters that have had no target.
+    pub unroutable: u64,
     /// Its stored users.
     pub users: Table<Name, User>,
     /// When its users were deleted.
@@ -48,6 +50,7 @@ impl Namespace {
             name,
             quotas,
             crosses_topics: false,
+            unroutable: 0,
             users,
             deleted_users,
             roles: built_in_roles(),

@@ -138,6 +138,8 @@ pub struct ModelConsumer {
     pub build: Option<u64>,
     /// How it belongs to an AMQP connection, if it does.
     pub bound: Option<Bound>,
+    /// Whether an operator has disconnected it. It cannot resume, and ends with its last lease.
+    pub is_disconnected: bool,
 }
 
 /// Whether a consumer is running.
@@ -163,12 +165,36 @@ pub enum Life {
 pub struct Lease {
     /// The leased message.
     pub offset: Offset,
-    /// When the lease expires. For a bound consumer, that is the highest time.
+    /// When the lease expires. For a bound consumer, that is the highest time until the job is stopped.
     pub deadline: Time,
-    /// Whether the job was cancelled. It is removed when the lease ends, however that happens.
+    /// Whether the consumer was told to stop the job.
     pub is_cancelled: bool,
+    /// Why an operator or the job timeout has stopped the job. The consumer can then no longer extend the lease.
+    pub stop: Option<Stop>,
+    /// The time from which the job timeout counts, if that is not `granted_at`.
+    pub timed_from: Option<Time>,
     /// When it began, unless release 0.2 has granted it.
     pub granted_at: Option<Time>,
+}
+
+/// What becomes of a job that its consumer was told to stop, when its lease ends in any way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stop {
+    /// It ends as cancelled.
+    Cancel,
+    /// It is ready again, and counts a delivery but no attempt.
+    Requeue,
+    /// It has reached the job timeout, and counts a failed attempt.
+    Timeout,
+    /// It counts a failed attempt, because its consumer was disconnected and its queue never starts a job twice.
+    Disconnect,
+}
+
+impl Lease {
+    /// What becomes of the job, if its consumer was told to stop it.
+    pub fn pending_stop(self) -> Option<Stop> {
+        self.stop.or(self.is_cancelled.then_some(Stop::Cancel))
+    }
 }
 
 impl ModelConsumer {
@@ -188,9 +214,10 @@ impl ModelConsumer {
         self.attachment.server.is_some() && self.attachment.prefetch > 0 && self.is_subscribed()
     }
 
-    /// Whether it counts as a consumer of its queue: it does not poll, and is neither cancelled nor ended.
+    /// Whether it counts as a consumer of its queue: it does not poll, and is not cancelled, disconnected or ended.
     pub fn is_subscribed(&self) -> bool {
-        self.attachment.is_pushed && !self.has_ended() && !self.bound.unwrap_or_default().is_cancelled
+        let has_left = self.has_ended() || self.is_disconnected || self.bound.unwrap_or_default().is_cancelled;
+        self.attachment.is_pushed && !has_left
     }
 
     /// The AMQP connection to which it is bound.

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use restante_proto::job::statistics::TaskStats;
 use restante_proto::messaging::retention::Retention;
 use restante_proto::messaging::sharing::{Address, InboxSettings, WhenFull};
+use restante_proto::queue::controls::{PauseTarget, QueueProblem};
 use restante_proto::queue::{QueueSetting, QueueSettings, RetryPolicy};
 use restante_proto::request::query::Counters;
 use restante_proto::security::auth::Actor;
@@ -172,6 +173,14 @@ pub struct Queue {
     pub tasks: Table<Option<Name>, TaskStats>,
     /// Its declaration, if an AMQP client has made one.
     pub amqp: Option<Declared>,
+    /// The tasks and groups that are paused.
+    pub pauses: BTreeSet<PauseTarget>,
+    /// The problems that are muted, each with the time at which that ends.
+    pub mutes: BTreeMap<QueueProblem, Option<Time>>,
+    /// The running number of the last cancelled job that it has kept.
+    pub last_cancelled: u64,
+    /// The running number up to which a purge discards its cancelled jobs.
+    pub cancelled_purged_up_to: u64,
 }
 
 impl Queue {

@@ -5,9 +5,10 @@ use restante_proto::job::declaration::ReleaseName;
 use restante_proto::job::schedule::{Schedule, ScheduleStatus};
 use restante_proto::job::search::{Attempt, JobDetails};
 use restante_proto::queue::RateLimit;
-use restante_proto::{Id, Name, Offset, Time, Timestamp, limits};
+use restante_proto::security::auth::Actor;
+use restante_proto::{Id, Name, Offset, Stamp, Time, Timestamp, limits};
 
-use crate::Owner;
+use crate::{Deadline, Owner, Stored};
 
 /// How a job ended, in a queue that keeps results.
 #[derive(Debug, Clone)]
@@ -41,21 +42,38 @@ impl JobRecord {
     }
 }
 
+/// A cancelled job that its queue keeps, so that it can be retried.
+#[derive(Debug, Clone)]
+pub struct CancelledJob {
+    /// The copy, with its history. [`Stored::failed_in`] is the log index of the cancel.
+    pub stored: Stored,
+    /// When it was cancelled.
+    pub since: Stamp,
+    /// The earliest time at which it may run after a retry: the end of its delay, or of a lease whose consumer cannot confirm a stop.
+    pub due: Option<Deadline>,
+    /// Its sender, if it had not entered the queue yet.
+    pub sender: Option<Actor>,
+    /// Whether it comes back with a dependency that is retried.
+    pub follows_dependency: bool,
+}
+
 /// Where a job of a queue is.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Location {
     Queued(Offset),
     /// Under this key in [`Model::scheduled`](crate::Model::scheduled).
     Scheduled(u64),
+    /// Under this key in [`Model::cancelled_jobs`](crate::Model::cancelled_jobs).
+    Cancelled((u64, u64)),
     DeadLetter(Id, Offset),
     /// Under this key in [`Queue::records`](crate::Queue::records).
     Recorded(u64),
 }
 
-/// A pass over a queue whose groups have a new concurrency limit.
+/// A pass over a queue whose groups have a new concurrency limit, or whose pauses have changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Regrouping {
-    /// Takes the slots of the ready jobs. The queue leases nothing meanwhile.
+    /// Takes the slots of the ready jobs, and pauses or resumes jobs. The queue leases nothing meanwhile.
     Collect,
     /// Gives out the free slots.
     GiveOut,

@@ -171,12 +171,14 @@ pub enum Slot {
     Held,
     /// It is blocked by the limit.
     Awaited,
+    /// It is blocked, because its task or its group is paused.
+    Paused,
 }
 
 /// The status of a message in a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
-    /// It can be leased, unless an earlier message has its key or it awaits a [`Slot`].
+    /// It can be leased, unless an earlier message has its key or its [`Slot`] blocks it.
     Waiting,
     /// A consumer holds it.
     Leased(ConsumerId, Tag),
@@ -242,9 +244,15 @@ impl Stored {
         dead.chain(&self.history.last_error).map(|it| it.len().saturating_sub(limits::SHORT_ERROR_BYTES) as u64).sum()
     }
 
+    /// What a queue is charged for its errors, its attempts and its route as a dead letter, in bytes.
+    pub(crate) fn history_bytes(&self) -> u64 {
+        let route = self.history.rerouted.as_ref().map_or(0, |route| route.bytes() as u64);
+        self.error_bytes() + route + self.attempts.iter().map(Attempt::bytes).sum::<u64>()
+    }
+
     /// Whether it is ready, unless an earlier message has its key.
     pub(crate) fn is_eligible(&self) -> bool {
-        self.status == Status::Waiting && self.slot != Slot::Awaited
+        self.status == Status::Waiting && !matches!(self.slot, Slot::Awaited | Slot::Paused)
     }
 
     /// Whether a consumer holds it.

@@ -89,6 +89,8 @@ pub struct Model {
     pub dead_letters: Table<(u64, u64), WaitingLetter>,
     /// The routed dead letters that wait, by the logs of their queue and their target, and by their running number.
     pub parked_letters: Table<(u64, u64, u64), ParkedLetter>,
+    /// The cancelled jobs that are kept for a retry, by the log of their queue and a running number.
+    pub cancelled_jobs: Table<(u64, u64), CancelledJob>,
     /// The jobs that are unique, wait for others or are waited for.
     pub nodes: Table<JobKey, Node>,
     /// The jobs whose verdict is yet to reach their dependents, from the one with this id on.

@@ -82,7 +82,7 @@ work! {
     Cleanup,
     /// Passes the verdicts of jobs to their dependents: the number of steps that the entry has taken within its budget.
     Dependents,
-    /// Applies the concurrency limit of groups: 0 and an offset in the first pass. In the second: 1, an offset, and `u64::MAX`
+    /// Applies the concurrency limit of groups, and pauses: 0 and an offset in the first pass. In the second: 1, an offset, and `u64::MAX`
     /// minus the number of blocked jobs.
     Regrouping,
     /// Changes the jobs of a bulk action: their position in its list.
@@ -98,6 +98,8 @@ work! {
     ParkedLetters,
     /// Discards the parked dead letters of a deleted queue: the log of the next one's target, and its running number.
     DeletedParkedLetters,
+    /// Discards the cancelled jobs that a queue no longer keeps, or that a deleted queue has left: their running number.
+    CancelledJobs,
 }
 
 /// A place in the order of some [`Work`]: a time in milliseconds or 0, and two numbers that break ties.

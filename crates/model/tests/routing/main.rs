@@ -2,6 +2,8 @@
 //! machine and the model.
 
 mod connections;
+mod dry_runs;
+mod endings;
 mod exchanges;
 mod fixture;
 mod queue_rules;

@@ -334,6 +334,7 @@ impl MqttSession {
                 }
             }
             Reply::Withdrawn { offset, .. } => self.outbound.on_withdrawn(offset),
+            Reply::LeasesExpired { consumer, tags, cancelled: true } => self.outbound.on_leases_stopped(consumer, tags),
             Reply::LeasesExpired { consumer, tags, .. } => self.outbound.on_leases_ended(consumer, tags),
             Reply::SessionUpdated { request_id, copied } => self.on_updated(request_id, *copied, now),
             Reply::Attached { request_id, attached } => {
@@ -342,7 +343,7 @@ impl MqttSession {
             Reply::ConsumerDetached(link) if !link.is_queue() => return Err(session_lost()),
             Reply::ConsumerDetached(link) => {
                 if self.outbound.consumers.get(&link.consumer).is_some_and(|shared| shared.is_subscribed) {
-                    let reason = "the queue of a subscription was deleted; reconnect";
+                    let reason = "an operator has disconnected a subscription or deleted its queue; reconnect";
                     return Err(Failure::new(Code::AdministrativeAction, reason));
                 }
                 // The UNSUBSCRIBE of a group's last member deletes the queue.

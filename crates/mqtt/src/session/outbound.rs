@@ -244,6 +244,18 @@ impl Outbound {
         );
     }
 
+    /// Returns the cancelled, requeued or timed-out messages that were not sent, because their queue may wait for that until their
+    /// leases end. The client's ack ends the others.
+    pub fn on_leases_stopped(&mut self, consumer: ConsumerId, tags: Tags) {
+        let Some(shared) = self.consumers.get_mut(&consumer) else { return };
+        let unsent = Tags { first: tags.first.max(Tag(shared.leases.started.0 + 1)), last: tags.last };
+        if unsent.first <= unsent.last {
+            shared.leases.settle(unsent, Settlement::Return);
+            self.to_claim.retain(|(id, tag)| *id != consumer || !(unsent.first..=unsent.last).contains(tag));
+            self.on_leases_ended(consumer, unsent);
+        }
+    }
+
     fn drop_waiting(&mut self, is_dropped: impl Fn(Place) -> bool) {
         let mut copies = Vec::new();
         self.waiting.retain(|waiting| {

@@ -29,7 +29,7 @@ pub enum JobState {
     Delayed,
     /// It waits for a consumer.
     Ready,
-    /// It waits for an earlier job with the same key, or for the concurrency limit of its group.
+    /// It waits for an earlier job with the same key, for the concurrency limit of its group, or because its task or group is paused.
     Blocked,
     /// It is leased to a consumer.
     InFlight,

@@ -1,7 +1,7 @@
 //! Searches the jobs of a queue, and changes many at once.
 //!
-//! A search returns the delayed and waiting jobs, the queued ones and the dead letters, each from the oldest, and then the ended
-//! ones from the newest. It leaves out what was sent or dead-lettered after it began. A job that changes its state meanwhile can be
+//! A search returns the delayed and waiting jobs, the queued ones and the dead letters, each from the oldest, then the ended ones
+//! from the newest, and finally the cancelled ones that are kept for a retry. It leaves out what was sent or dead-lettered after it began. A job that changes its state meanwhile can be
 //! missed or seen twice.
 
 use std::fmt;
@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 use super::dependencies::{JobRef, WaitProgress};
 use super::{JobInfo, JobState};
 use crate::limits;
+use crate::monitoring::explanation::{Cause, WaitReason};
+use crate::release::v0_4;
 use crate::time::Timestamp;
 use crate::types::{ErrorCode, MessageId, Name};
 
@@ -31,6 +33,21 @@ pub struct JobFilter {
     pub error: Option<String>,
     /// Text in the payload, ignoring case. An ended job has only its first [`limits::ARGUMENTS_BYTES_MAX`].
     pub text: Option<String>,
+    /// The group. Like the four conditions below, it matches no job that its queue has only a record of.
+    #[serde(default, with = "v0_4")]
+    pub group: Option<String>,
+    /// The ordering key.
+    #[serde(default, with = "v0_4")]
+    pub key: Option<String>,
+    /// The hash of the unique key, as [`JobDetails::unique_key`] has it.
+    #[serde(default, with = "v0_4")]
+    pub unique_key: Option<u128>,
+    /// The priority.
+    #[serde(default, with = "v0_4")]
+    pub priority: Option<u8>,
+    /// The reason for which the job waits.
+    #[serde(default, with = "v0_4")]
+    pub reason: Option<WaitReason>,
 }
 
 impl JobFilter {
@@ -50,6 +67,8 @@ impl JobFilter {
             }
             _ if is_bad(&self.error) => "the filter's `error` must have 1 to 256 bytes",
             _ if is_bad(&self.text) => "the filter's `text` must have 1 to 256 bytes",
+            _ if is_bad(&self.group) => "the filter's `group` must have 1 to 256 bytes",
+            _ if is_bad(&self.key) => "the filter's `key` must have 1 to 256 bytes",
             _ => return Ok(()),
         };
         Err(ErrorCode::InvalidSetting(reason.into()))
@@ -70,6 +89,11 @@ impl JobFilter {
         };
         self.has_state(job.info.state)
             && (self.task.is_none() || self.task == job.task)
+            && (self.group.is_none() || self.group == job.group)
+            && (self.key.is_none() || self.key == job.key)
+            && (self.unique_key.is_none() || self.unique_key == job.unique_key)
+            && (self.priority.is_none() || self.priority == job.priority)
+            && (self.reason.is_none() || self.reason == job.cause.and_then(Cause::reason))
             && self.since.is_none_or(|since| job.time() >= since)
             && self.until.is_none_or(|until| job.time() < until)
             && self.error.as_deref().is_none_or(has_error)
@@ -195,20 +219,51 @@ pub struct JobDetails {
     pub dependents: Vec<JobRef>,
     /// The debounced job for which it was cancelled.
     pub replaced_by: Option<MessageId>,
+    /// Why it waits, or whether it is running or stopping. `None` if it has ended.
+    #[serde(default, with = "v0_4")]
+    pub cause: Option<Cause>,
+    /// Its priority. This and the next three are `None` if its queue has only a record of the job.
+    #[serde(default, with = "v0_4")]
+    pub priority: Option<u8>,
+    /// The first [`limits::SHORT_ERROR_BYTES`] of its group.
+    #[serde(default, with = "v0_4")]
+    pub group: Option<String>,
+    /// The first [`limits::SHORT_ERROR_BYTES`] of its ordering key.
+    #[serde(default, with = "v0_4")]
+    pub key: Option<String>,
+    /// The hash of its unique key, while it holds or waits for that key. The cluster never sees the key itself.
+    #[serde(default, with = "v0_4")]
+    pub unique_key: Option<u128>,
+    /// Until when it can be retried, if it is cancelled and its queue keeps it.
+    #[serde(default, with = "v0_4")]
+    pub retry_until: Option<Timestamp>,
+    /// How many other jobs a cancel of this job would cancel too, or a retry would bring back if it is cancelled. It counts the
+    /// dependents in the queues that the caller may use, up to [`limits::DEPENDENTS_COUNTED_MAX`]. 0 in a listing.
+    #[serde(default, with = "v0_4")]
+    pub affected: u32,
 }
 
 impl JobDetails {
     /// A job of which nothing more is known.
     pub fn new(info: JobInfo) -> Self {
-        let task = Default::default();
-        let arguments = Default::default();
-        let payload_bytes = Default::default();
-        let sent_at = Default::default();
-        let history = Default::default();
-        let wait = Default::default();
-        let dependents = Default::default();
-        let replaced_by = Default::default();
-        Self { info, task, arguments, payload_bytes, sent_at, history, wait, dependents, replaced_by }
+        Self {
+            info,
+            task: None,
+            arguments: Bytes::new(),
+            payload_bytes: 0,
+            sent_at: None,
+            history: Vec::new(),
+            wait: None,
+            dependents: Vec::new(),
+            replaced_by: None,
+            cause: None,
+            priority: None,
+            group: None,
+            key: None,
+            unique_key: None,
+            retry_until: None,
+            affected: 0,
+        }
     }
 
     /// When the job ended, or else when it was sent.
@@ -228,7 +283,8 @@ impl JobDetails {
 
     /// An upper bound on the encoded size once it is shortened, in bytes.
     pub fn listed_bytes(&self) -> usize {
-        1024 + self.arguments.len() + self.history.iter().map(Attempt::bytes).sum::<u64>() as usize
+        let labels: usize = self.group.iter().chain(&self.key).map(String::len).sum();
+        1024 + labels + self.arguments.len() + self.history.iter().map(Attempt::bytes).sum::<u64>() as usize
     }
 }
 
@@ -268,18 +324,27 @@ impl Attempt {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum JobAction {
-    /// Returns a dead letter to its queue with new attempts, or ends the backoff of a retrying job.
+    /// Returns a dead letter to its queue with new attempts, or ends the backoff of a retrying job. It also brings back a cancelled
+    /// job that its queue still keeps, together with the cancelled jobs that depend on it.
     Retry,
     /// Cancels a job that has not ended, even a running one.
     Cancel,
-    /// Removes a dead letter, or a job that is neither running nor ended. It leaves no record.
+    /// Removes a dead letter, a cancelled job that is kept for a retry, or a job that is neither running nor ended. It leaves no record.
     Delete,
     /// Ends the wait of a delayed or a retrying job.
     RunNow,
+    /// Ends the attempt of a running job, and keeps the job. Its worker is told to stop, and can no longer extend the lease. The job is
+    /// ready again once the worker has confirmed the stop, or the lease has ended. It counts no failed attempt.
+    Requeue,
 }
 
 impl JobAction {
-    /// The states of the jobs that it changes.
+    /// Whether it can change a job in this state.
+    pub fn applies_to(self, state: JobState) -> bool {
+        self.states().contains(&state) || (state == JobState::Cancelled && matches!(self, Self::Retry | Self::Delete))
+    }
+
+    /// The states of the jobs that a bulk action changes if its filter names none. Cancelled jobs must be asked for.
     pub fn states(self) -> &'static [JobState] {
         use JobState::{Blocked, DeadLettered, Delayed, InFlight, Ready, Retrying, Waiting};
         match self {
@@ -287,6 +352,7 @@ impl JobAction {
             Self::Cancel => &[Delayed, Waiting, Ready, Blocked, InFlight, Retrying],
             Self::Delete => &[Delayed, Waiting, Ready, Blocked, Retrying, DeadLettered],
             Self::RunNow => &[Delayed, Retrying],
+            Self::Requeue => &[InFlight],
         }
     }
 }

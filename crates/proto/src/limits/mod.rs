@@ -342,6 +342,30 @@ pub const ISOLATION_REVIEW_MS: u64 = 1000;
 /// How long a declined job waits for a consumer that can take it, unless its queue says otherwise, in milliseconds.
 pub const DECLINE_TIMEOUT_MS_DEFAULT: u64 = 24 * 60 * 60 * 1000;
 
+/// How long a queue keeps a cancelled job unless it has chosen another time, in milliseconds.
+pub const CANCELLED_TTL_MS_DEFAULT: u64 = 60 * 60 * 1000;
+
+/// Maximum number of tasks and groups that are paused in one queue.
+pub const PAUSES_PER_QUEUE_MAX: usize = 64;
+
+/// The leases of a consumer that an operator has disconnected end after this many milliseconds at the latest.
+pub const DISCONNECTED_LEASE_MS: u64 = 30_000;
+
+/// Work that has made no progress for this long is reported as a problem, in milliseconds.
+pub const STANDSTILL_MS: u64 = 60_000;
+
+/// Maximum number of a queue's delayed jobs, and of its jobs that wait for their group, that one explanation examines.
+pub const EXPLAINED_JOBS_MAX: u64 = 10_000;
+
+/// Maximum number of dependents that the description of a job examines to count what a cancel or a retry would affect.
+pub const DEPENDENTS_COUNTED_MAX: u32 = 1000;
+
+/// Maximum number of targets, and of matching routes, that a dry run lists.
+pub const DRY_RUN_LISTED_MAX: usize = 100;
+
+/// Maximum number of routes that a dry run lists although they do not match.
+pub const DRY_RUN_MISSES_MAX: usize = 10;
+
 /// How long a declined message is postponed in an inbox, or by a cluster that is not fully upgraded, in milliseconds.
 pub const DECLINE_POSTPONE_MS: u64 = 5000;
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub use super::impairment::{Impairment, Impairments};
 use super::status::{DiskStatus, MemoryStatus, Status};
-use crate::release::v0_3;
+use crate::release::{v0_3, v0_4};
 use crate::time::Timestamp;
 use crate::types::{ClusterId, InboxQuota, Name, ReplicaId};
 use crate::wire::version::FeatureLevel;
@@ -56,9 +56,9 @@ impl FromStr for VoterCount {
 /// The state of a cluster, as far as one server could find out from the others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterView {
-    /// The overall verdict.
+    /// The verdict on the servers. Problems of single namespaces, users and queues do not change it; see [`Self::overall_health`].
     pub health: Health,
-    /// One sentence that explains the verdict.
+    /// One sentence about the servers and the work, the worse of the two first.
     pub headline: String,
     /// Current problems, the most severe first.
     pub problems: Vec<Problem>,
@@ -95,6 +95,17 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
+    /// The verdict on the work: [`Health::Degraded`] if a namespace, a user or a queue has a problem that is a warning.
+    pub fn work_health(&self) -> Health {
+        let has_warning = self.problems.iter().any(|it| it.namespace.is_some() && it.severity > Severity::Info);
+        if has_warning { Health::Degraded } else { Health::Healthy }
+    }
+
+    /// The worse of [`Self::health`] and [`Self::work_health`], which is the verdict to show to a person.
+    pub fn overall_health(&self) -> Health {
+        self.health.max(self.work_health())
+    }
+
     /// Returns the server with this name.
     pub fn server(&self, name: &str) -> Option<&ServerView> {
         self.servers.iter().find(|server| server.name.as_str() == name)
@@ -117,12 +128,9 @@ impl ClusterView {
         let others = Vec::from_iter(running.iter().copied().filter(|server| !is_compared(server))).join(", ");
         let action = "Repeat it while the cluster is idle. Under traffic it needs feature level 3, servers that have caught up, \
                       and fewer than about 100,000 clients, queues and other objects.";
-        (running.len() > 1 && !others.is_empty()).then(|| Problem {
-            severity: Severity::Warning,
-            code: "digests_not_compared".to_owned(),
-            server: None,
-            message: format!("the digests of {others} could not be compared: they are not at one log index"),
-            action: action.to_owned(),
+        (running.len() > 1 && !others.is_empty()).then(|| {
+            let message = format!("the digests of {others} could not be compared: they are not at one log index");
+            Problem::new(Severity::Warning, "digests_not_compared", message, action)
         })
     }
 
@@ -217,6 +225,33 @@ pub struct Problem {
     pub message: String,
     /// What an operator should do, in whole sentences.
     pub action: String,
+    /// The namespace concerned, if it is a problem of work and not of servers.
+    #[serde(default, with = "v0_4")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub namespace: Option<Name>,
+    /// The queue concerned, if the problem is one of a queue. Such a problem can be muted.
+    #[serde(default, with = "v0_4")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub queue: Option<Name>,
+    /// Whether an operator has muted it. Its severity is then `info`.
+    #[serde(default, with = "v0_4")]
+    pub muted: bool,
+}
+
+impl Problem {
+    /// A problem that concerns no single server, namespace or queue.
+    pub fn new(severity: Severity, code: &str, message: impl Into<String>, action: impl Into<String>) -> Self {
+        Self {
+            severity,
+            code: code.to_owned(),
+            server: None,
+            message: message.into(),
+            action: action.into(),
+            namespace: None,
+            queue: None,
+            muted: false,
+        }
+    }
 }
 
 /// Something notable that has happened, such as an election.

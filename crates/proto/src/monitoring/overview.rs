@@ -151,6 +151,9 @@ pub struct QueueDetails {
     /// the limits of this queue.
     #[serde(default, with = "crate::release::v0_3")]
     pub dead_letter_percent: u64,
+    /// How many of [`Stats::delayed`] wait for other jobs, and not for their time.
+    #[serde(default, with = "crate::release::v0_4")]
+    pub waiting: u64,
 }
 
 impl QueueDetails {

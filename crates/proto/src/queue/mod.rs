@@ -3,6 +3,7 @@
 //! A queue leases each message to one consumer at a time. A consumer's leases are numbered by [`Tag`], so an ack or a
 //! nack names one delivery of a message, and not the message itself.
 
+pub mod controls;
 pub mod settings;
 
 use bytes::Bytes;

@@ -95,6 +95,15 @@ macro_rules! with_queue_settings {
                 DropOldestResults(bool) drop_oldest_results: Switch = false, drop_oldest_results,
                     ["drop-oldest-results" "Delete the oldest results when they reach their limit, instead of starting no jobs: `true` or `false` [initially: false]"]
                     added "crate::release::v0_4";
+                /// An attempt that has run for this long fails, and its worker is told to stop it. The job is retried once the worker
+                /// has confirmed that, or its lease has ended. It also applies to the attempts that are running. Unset by default.
+                JobTimeoutMs(Option<u64>) job_timeout_ms: Duration = None, job_timeout,
+                    ["job-timeout" "Fail an attempt that runs for longer than this, or `none` [initially: none]"]
+                    added "crate::release::v0_4";
+                /// How long the queue keeps a cancelled job, so that it can be retried. If unset, that is one hour.
+                CancelledTtlMs(Option<u64>) cancelled_ttl_ms: Duration = None, cancelled_ttl,
+                    ["keep-cancelled" "Keep a cancelled job for this long, so that it can be retried, or `none` for the default [initially: 1h]"]
+                    added "crate::release::v0_4";
             ]
         }
     };
@@ -303,6 +312,11 @@ impl QueueSettings {
     /// [`Self::decline_timeout_ms`], or its default if it is unset.
     pub fn effective_decline_timeout_ms(&self) -> u64 {
         self.decline_timeout_ms.unwrap_or(limits::DECLINE_TIMEOUT_MS_DEFAULT)
+    }
+
+    /// [`Self::cancelled_ttl_ms`], or its default if it is unset.
+    pub fn effective_cancelled_ttl_ms(&self) -> u64 {
+        self.cancelled_ttl_ms.unwrap_or(limits::CANCELLED_TTL_MS_DEFAULT)
     }
 }
 

@@ -68,7 +68,11 @@ impl Release {
             }
             ("Command", "DeclareKey") | ("PeerRejection", "RemovedCertificate") => Self::V0_4,
             ("QueueSetting", "DefaultTask" | "UniquePerUser" | "DropOldestResults") => Self::V0_4,
-            ("Sweep", "DeletedParkedLetters") => Self::V0_4,
+            ("Sweep", "DeletedParkedLetters" | "DeletedCancelledJobs") | ("Slot", "Paused") => Self::V0_4,
+            ("QueueSetting", "JobTimeoutMs" | "CancelledTtlMs") | ("JobAction", "requeue") => Self::V0_4,
+            ("Operation", "PauseJobs" | "MuteProblem" | "DisconnectConsumer") => Self::V0_4,
+            ("Query" | "Answer", "Why" | "Workers") => Self::V0_4,
+            ("RoutingQuery" | "RoutingAnswer", "DryRun") => Self::V0_4,
             _ => Self::V0_2,
         }
     }

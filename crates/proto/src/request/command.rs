@@ -446,7 +446,7 @@ pub fn task_and_payload(content: &[u8]) -> (Option<&str>, &[u8]) {
 
 /// The value of the first header called `wanted` in a message's content, if it has one and is well formed up to there.
 #[inline]
-pub(crate) fn header<'a>(content: &'a [u8], wanted: &str) -> Option<&'a [u8]> {
+pub fn header<'a>(content: &'a [u8], wanted: &str) -> Option<&'a [u8]> {
     let (count, mut rest) = frame::take::<u32>(content).ok()?;
     for _ in 0..count {
         let ((name, value), after) = frame::take::<(&[u8], &[u8])>(rest).ok()?;
@@ -465,7 +465,12 @@ pub fn message_key(content: &[u8]) -> Option<&[u8]> {
 
 /// A number below 2^60 for a message's [`MESSAGE_GROUP`], or 0 if it has none. Groups take their turns in this order.
 pub fn message_group(content: &[u8]) -> u64 {
-    header(content, MESSAGE_GROUP).map_or(0, |group| (xxh3_64(group) >> 4).max(1))
+    header(content, MESSAGE_GROUP).map_or(0, group_number)
+}
+
+/// The [`message_group`] of the messages whose group has this name.
+pub fn group_number(group: &[u8]) -> u64 {
+    (xxh3_64(group) >> 4).max(1)
 }
 
 /// The headers of W3C Trace Context, which tie a message to the trace of its sender.

@@ -19,7 +19,8 @@ use crate::messaging::retention::{Bookmark, OpenCursor, Retention, Start};
 use crate::messaging::session::{ASSIGNED_PREFIX, is_assigned_name};
 use crate::messaging::sharing::{Address, InboxSettings, WhenFull, is_filter};
 use crate::monitoring::cluster::VoterCount;
-use crate::queue::{LeaseStatus, Nack, QueueSetting, RetrySetting};
+use crate::queue::controls::{PauseTarget, QueueProblem};
+use crate::queue::{LeaseStatus, Nack, QueueSetting, RetrySetting, check_positive};
 use crate::release::v0_3;
 use crate::request::command::Command;
 use crate::routing::{ConnectionId, RoutingChange, RoutingError, RoutingOutcome, is_reply_queue};
@@ -28,7 +29,7 @@ use crate::security::auth::TokenId;
 use crate::security::password_hash::PasswordHash;
 use crate::security::permission::{Action, Authorizer, Kind, Need, check_subscription, not_for_clients, on_address};
 use crate::types::{
-    AccessKind, Epoch, ErrorCode, Id, MessageId, Name, NameKind, Offset, ProducerId, RegistrationId, RequestId, Time,
+    AccessKind, ConsumerId, Epoch, ErrorCode, Id, MessageId, Name, NameKind, Offset, ProducerId, RegistrationId, RequestId, Time,
 };
 
 /// Maximum number of settings in one operation. That is several times as many as there are.
@@ -327,6 +328,35 @@ pub enum Operation {
         /// The change.
         change: Box<RoutingChange>,
     },
+    /// Pauses or resumes the jobs of one task or one group in a queue. They count as blocked, and keep their ordering keys. Running
+    /// jobs continue. A queue has at most [`limits::PAUSES_PER_QUEUE_MAX`] such pauses.
+    PauseJobs {
+        /// The queue's name.
+        queue: Name,
+        /// The task or the group.
+        target: PauseTarget,
+        /// `true` to pause, `false` to resume.
+        paused: bool,
+    },
+    /// Mutes or unmutes a problem of a queue. A muted problem is still listed, but affects no headline and no alert.
+    MuteProblem {
+        /// The queue's name.
+        queue: Name,
+        /// The kind of problem, or `None` for all kinds.
+        problem: Option<QueueProblem>,
+        /// `true` to mute, `false` to unmute.
+        muted: bool,
+        /// How long the mute lasts in milliseconds, or `None` until it is removed.
+        duration_ms: Option<u64>,
+    },
+    /// Ends a consumer of a queue, and [requeues](JobAction::Requeue) every job that it holds. Returns [`Outcome::Changed`] with
+    /// the number of those.
+    DisconnectConsumer {
+        /// The queue's name.
+        queue: Name,
+        /// The consumer's id.
+        consumer: ConsumerId,
+    },
 }
 
 /// A change to the cluster's servers.
@@ -485,7 +515,7 @@ impl Operation {
             Self::ChangeJobs(change) if change.action == JobAction::Cancel => {
                 checker.require(Need::Cancel(&change.queue))
             }
-            Self::DeleteQueue { queue } | Self::DeleteMessage { queue, .. } | Self::RunNow { queue, .. } => {
+            Self::DeleteQueue { queue } | Self::DeleteMessage { queue, .. } | Self::RunNow { queue, .. } | Self::PauseJobs { queue, .. } | Self::MuteProblem { queue, .. } | Self::DisconnectConsumer { queue, .. } => {
                 checker.require(manage_queue(queue))
             }
             Self::ChangeJobs(change) => checker.require(manage_queue(&change.queue)),
@@ -573,6 +603,8 @@ impl Operation {
             Self::PauseQueue { duration_ms, .. } if !(1..=limits::PAUSE_MS_MAX).contains(duration_ms) => Err(
                 ErrorCode::InvalidSetting(format!("a pause must last between 1 ms and a day, not {duration_ms} ms")),
             ),
+            Self::PauseJobs { target, .. } => target.check(),
+            Self::MuteProblem { duration_ms, .. } => check_positive("duration_ms", *duration_ms).map(drop),
             Self::PutSchedule { schedule, .. } => schedule.check(),
             Self::AnnounceRelease(announcement) => announcement.check(),
             Self::ChangeRelease { change, .. } => match &**change {
@@ -627,6 +659,7 @@ impl Operation {
             | Self::DeleteQueue { .. }
             | Self::DeleteMessage { .. }
             | Self::CancelJob { .. }
+            | Self::DisconnectConsumer { .. }
             | Self::CancelScheduled { .. } => Admission::Overtakes,
             Self::CloseProducer { .. }
             | Self::Deregister { .. }
@@ -636,6 +669,7 @@ impl Operation {
             | Self::DeleteLastValues { .. }
             | Self::DeleteSchedule { .. }
             | Self::PauseSchedule { paused: true, .. }
+            | Self::PauseJobs { .. }
             | Self::Unsubscribe { .. }
             | Self::SetRetention { retention: None, .. }
             | Self::UpdateQuotas(_)
@@ -648,11 +682,11 @@ impl Operation {
                 | AccessChange::UpdateRole { permissions: ListChange::Remove(_), .. }
                 | AccessChange::UpdateUser { roles: None | Some(ListChange::Remove(_)), .. },
             ) => Admission::Reserved,
-            Self::UpdateQueue { settings, .. } if matches!(settings[..], [QueueSetting::ResultTtlMs(_)]) => {
+            Self::UpdateQueue { settings, .. } if matches!(settings[..], [QueueSetting::ResultTtlMs(_) | QueueSetting::CancelledTtlMs(_)]) => {
                 Admission::Reserved
             }
             Self::ChangeRelease { change, .. } if **change == ReleaseChange::Delete => Admission::Reserved,
-            Self::ChangeJobs(change) if matches!(change.action, JobAction::Cancel | JobAction::Delete) => {
+            Self::ChangeJobs(change) if matches!(change.action, JobAction::Cancel | JobAction::Delete | JobAction::Requeue) => {
                 Admission::Overtakes
             }
             Self::Routing { change, .. } => change.admission(),

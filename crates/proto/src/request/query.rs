@@ -15,8 +15,10 @@ use crate::messaging::consumer::ConsumerLabel;
 use crate::messaging::retention::{Bookmark, OpenCursor, Retention, Start};
 use crate::messaging::sharing::{Address, InboxSettings, WhenFull};
 use crate::monitoring::cluster::NamespaceStatus;
+use crate::monitoring::explanation::{Explanation, WhySubject};
 use crate::monitoring::history::{History, Subject};
 use crate::monitoring::overview::{Overview, OverviewQuery};
+use crate::queue::controls::{Mute, PauseTarget};
 use crate::queue::{QueueSettings, RetryPolicy};
 use crate::routing::{RoutingAnswer, RoutingQuery};
 use crate::security::access::{AccessAnswer, AccessQuery};
@@ -242,6 +244,15 @@ pub enum Query {
     Tasks(Name),
     /// Reads exchanges, bindings, declared queues or connections.
     Routing(Box<RoutingQuery>),
+    /// Explains why messages wait. A queue and an inbox need `monitor`, and a job needs what [`Self::JobDetails`] does.
+    Why(WhySubject),
+    /// Lists the consumers of all queues that the caller may monitor, by queue and then oldest first.
+    Workers {
+        /// Start after this consumer of this queue.
+        after: Option<(Name, ConsumerId)>,
+        /// Maximum number of results.
+        limit: u32,
+    },
 }
 
 /// The answer to a [`Query`]. Messages, if it has any, accompany it as a list of runs.
@@ -358,6 +369,16 @@ pub enum Answer {
     Tasks(Vec<TaskStats>),
     /// Exchanges, bindings, declared queues or connections.
     Routing(Box<RoutingAnswer>),
+    /// The causes of the waits, with their roots.
+    Why(Explanation),
+    /// A page of workers.
+    Workers {
+        /// The consumers, each with the name of its queue.
+        consumers: Page<(Name, ConsumerInfo)>,
+        /// The workers that poll and hold no lease, each with the name of its queue. Only the last page has them, and at most
+        /// [`crate::limits::QUERY_RESULTS_MAX`].
+        pollers: Vec<(Name, Poller)>,
+    },
 }
 
 /// An MQTT session.
@@ -427,23 +448,29 @@ pub struct Counters {
     pub expired: u64,
     /// Messages that were dropped to stay within a size limit.
     pub dropped: u64,
-    /// Messages that were moved to the dead-letter queue.
+    /// Messages that were moved to the dead-letter queue, or passed to the dead-letter exchange.
     pub dead_lettered: u64,
     /// Messages that a redrive moved elsewhere.
     pub redriven: u64,
     /// Messages that were purged, deleted singly, or deleted with their inbox or queue.
     pub purged: u64,
-    /// Publishes and broadcasts that were skipped because the destination was full.
+    /// Publishes and broadcasts that were skipped because the destination was full, or its route was suspended.
     pub skipped: u64,
     /// Delayed messages and jobs that were cancelled.
     pub cancelled: u64,
     /// Messages of a retained topic that a later one with the same key replaced.
     pub replaced: u64,
+    /// Unique jobs that were merged into an earlier job with the same key.
+    #[serde(default, with = "crate::release::v0_4")]
+    pub merged: u64,
+    /// Publishes and dead letters that reached no inbox, queue or retained topic. Only the cluster's totals have any.
+    #[serde(default, with = "crate::release::v0_4")]
+    pub unroutable: u64,
 }
 
 impl Counters {
     /// Each way in which a message can end, with its name in JSON and metrics, and its count.
-    pub fn endings(&self) -> [(&'static str, u64); 9] {
+    pub fn endings(&self) -> [(&'static str, u64); 11] {
         [
             ("acked", self.acked),
             ("expired", self.expired),
@@ -454,6 +481,8 @@ impl Counters {
             ("skipped", self.skipped),
             ("cancelled", self.cancelled),
             ("replaced", self.replaced),
+            ("merged", self.merged),
+            ("unroutable", self.unroutable),
         ]
     }
 
@@ -481,11 +510,13 @@ pub struct Stats {
     pub ready: u64,
     /// Messages that are leased, or within the prefetch window of an inbox's consumer.
     pub in_flight: u64,
-    /// Messages that wait for an earlier one with the same key, or for the concurrency limit of their group.
+    /// Messages that wait for an earlier one with the same key, for the concurrency limit of their group, or for the end of a
+    /// pause of their task or group.
     pub blocked: u64,
     /// Messages that wait for their next attempt.
     pub retrying: u64,
-    /// Delayed messages that are not due yet.
+    /// Messages that have not entered yet: those that are not due, and the jobs that wait for other jobs. A queue also reports
+    /// the latter as `waiting`.
     pub delayed: u64,
     /// Size of the contents, in bytes. 0 for a cursor.
     pub bytes: u64,
@@ -556,6 +587,18 @@ pub struct QueueInfo {
     /// The milliseconds until it leases again, if it is paused for a time.
     #[serde(default, with = "crate::release::v0_3")]
     pub paused_for_ms: Option<u64>,
+    /// The tasks and groups that are paused.
+    #[serde(default, with = "crate::release::v0_4")]
+    pub pauses: Vec<PauseTarget>,
+    /// How many of its blocked jobs wait for one of those pauses.
+    #[serde(default, with = "crate::release::v0_4")]
+    pub paused_jobs: u64,
+    /// Its problems that are muted.
+    #[serde(default, with = "crate::release::v0_4")]
+    pub mutes: Vec<Mute>,
+    /// Number of cancelled jobs that it keeps for a retry.
+    #[serde(default, with = "crate::release::v0_4")]
+    pub cancelled_jobs: u64,
 }
 
 /// A worker that receives from a queue one request at a time. Requests with the same label count as one worker.

@@ -1,6 +1,7 @@
 //! Exchanges, bindings, declared queues and connections: the replicated side of AMQP 0-9-1.
 
 pub mod arguments;
+pub mod dry_run;
 pub mod headers;
 mod rules;
 #[cfg(test)]
@@ -9,6 +10,7 @@ mod tests;
 use serde::{Deserialize, Serialize};
 
 pub use self::arguments::{Arguments, QueueRules, Value};
+use self::dry_run::{DryRun, DryRunRequest};
 pub use self::rules::check_publish;
 use crate::messaging::sharing::WhenFull;
 use crate::messaging::topic::is_topic;
@@ -362,6 +364,8 @@ pub enum RoutingQuery {
         /// Maximum size of the page.
         limit: u32,
     },
+    /// Where a publish would go. It needs the permission to publish to the topic or the exchange, or to monitor it.
+    DryRun(DryRunRequest),
 }
 
 /// The answer to the [`RoutingQuery`] of the same name.
@@ -379,6 +383,8 @@ pub enum RoutingAnswer {
     Queue(Option<DeclaredQueueInfo>),
     /// A page, and whether more follow.
     Connections(Vec<ConnectionInfo>, bool),
+    /// The targets and the routes.
+    DryRun(DryRun),
 }
 
 /// An exchange in a listing.

@@ -194,6 +194,7 @@ impl RoutingQuery {
             Self::Queue(name) if is_reply_queue(name) => Ok(()),
             Self::Queue(name) => checker.require(Need::Any(Kind::Queue, name)),
             Self::IsBound(binding) => check_binding(checker, binding),
+            Self::DryRun(request) => request.authorize(checker),
             // The answer leaves out what the caller may not see.
             Self::Exchanges { .. } | Self::Bindings { .. } | Self::Connections { .. } => Ok(()),
         }

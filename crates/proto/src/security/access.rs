@@ -363,6 +363,9 @@ pub struct NamespaceInfo {
     /// in one from before release 0.4.
     #[serde(default, with = "v0_4")]
     pub crosses_topics: bool,
+    /// Number of its publishes and dead letters that reached no inbox, queue or retained topic. It is counted from feature level 4.
+    #[serde(default, with = "v0_4")]
+    pub unroutable: u64,
 }
 
 /// Who a caller is.

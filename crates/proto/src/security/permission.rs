@@ -595,7 +595,7 @@ pub enum Need<'a> {
     /// Cancelling jobs of a queue needs the `manage` permission. From feature level 4, `send` is enough, and the state
     /// machine then checks that the jobs are the caller's own.
     Cancel(&'a str),
-    /// Any permission on a queue or an exchange. A denial names `monitor`.
+    /// Any permission on a queue, a topic or an exchange. A denial names `monitor`.
     Any(Kind, &'a str),
     /// A permission on all clients.
     OnAllClients(Action),

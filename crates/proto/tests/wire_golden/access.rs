@@ -142,7 +142,7 @@ goldens!(answers, "access-answers.hex", AccessAnswer: Users, User, Roles, Role, 
     let role = RoleInfo { name: name("ops"), permissions: permissions(), built_in: true };
     let token = TokenInfo { id: TOKEN, user: name("alice"), description: "ci".to_owned(), created_at: INSTANT, expires_at: None };
     let quotas = NamespaceQuotas { storage_bytes: Some(1), connections: Some(2), messages_per_second: Some(3) };
-    let namespace = NamespaceInfo { name: name("acme"), quotas, stored_bytes: 4, clients: 5, queues: 6, topics: 7, users: 8, crosses_topics: false };
+    let namespace = NamespaceInfo { name: name("acme"), quotas, stored_bytes: 4, clients: 5, queues: 6, topics: 7, users: 8, crosses_topics: false, unroutable: 0 };
     let owners = vec![ObjectOwner { user: Some(name("alice")), is_active: true }];
     let identity = Identity { user: Some(name("alice")), namespace: name("acme"), roles, permissions: vec!["admin".to_owned()], monitors_cluster: true, administers_cluster: false };
     [

@@ -266,7 +266,10 @@ mod replies {
         ClusterView {
             health: Health::Degraded,
             headline: "why".to_owned(),
-            problems: vec![Problem { severity: Severity::Critical, code, server: Some(name("b")), message, action }],
+            problems: vec![Problem {
+                server: Some(name("b")),
+                ..Problem::new(Severity::Critical, &code, message, action)
+            }],
             answered_by: name("c"),
             cluster: Some(ClusterId(16)),
             leader: Some(name("a")),

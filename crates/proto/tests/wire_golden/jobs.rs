@@ -35,6 +35,7 @@ pub fn search() -> Box<JobSearch> {
         until: Some(Timestamp(5)),
         error: Some("timeout".into()),
         text: Some("order".into()),
+        ..JobFilter::default()
     };
     Box::new(JobSearch { queue: name("jobs"), filter, from: Some(CURSOR), limit: 301 })
 }
@@ -49,7 +50,6 @@ pub fn answers() -> Vec<Answer> {
     let attempt =
         Attempt { worker: Some(name("web-1")), started_at: Timestamp(2), ended_at: Some(Timestamp(3)), error: error() };
     let details = JobDetails {
-        info: JobInfo::new(ID, state),
         task: task(),
         arguments: "[17]".into(),
         payload_bytes: 300,
@@ -58,6 +58,7 @@ pub fn answers() -> Vec<Answer> {
         wait,
         dependents: vec![job()],
         replaced_by: Some(Id(8)),
+        ..JobDetails::new(JobInfo::new(ID, state))
     };
     let counts = vec![JobCount { task: task(), state, error: error(), jobs: 9 }];
     let queue = Some(name("jobs"));

@@ -18,6 +18,7 @@
 mod access;
 mod client;
 mod commands;
+mod controls;
 mod entries;
 mod golden;
 mod jobs;

@@ -9,10 +9,12 @@ use restante_proto::messaging::consumer::ConsumerLabel;
 use restante_proto::messaging::retention::{Bookmark, OpenCursor, Retention, Start};
 use restante_proto::messaging::sharing::{Address, InboxSettings, Overflow, WhenFull};
 use restante_proto::monitoring::cluster::{Health, NamespaceStatus};
+use restante_proto::monitoring::explanation::WhySubject;
 use restante_proto::monitoring::history::{Counts, History, Latency, Point, Subject};
 use restante_proto::monitoring::overview::{
     self, ClientDetails, DeadLetters, Details, Item, Listing, Overview, OverviewQuery, QueueDetails, Sort,
 };
+use restante_proto::queue::controls::{PauseTarget, QueueProblem};
 use restante_proto::queue::{LeaseStatus, Nack, QueueSetting, QueueSettings, RateLimit, RetryPolicy, RetrySetting};
 use restante_proto::request::operation::{MembershipChange, Operation, Outcome};
 use restante_proto::request::query::{
@@ -24,7 +26,7 @@ use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery};
 use restante_proto::wire::client::{ClientInfo, PresenceChange, PresenceEvent, Subscriber, TopicInfo};
 use restante_proto::{Epoch, Offset, Time, Timestamp};
 
-use crate::{Golden, ID, jobs, name, variants};
+use crate::{Golden, ID, controls, jobs, name, variants};
 
 const BOOKMARK: Bookmark = Bookmark { log: ID, after: Offset(300) };
 const INSTANT: Timestamp = Timestamp(1_700_000_000_000);
@@ -84,7 +86,8 @@ goldens!(operations, "operations.hex", Operation:
     UpdateInboxRetry, NackInbox, SetRetention, MoveCursor, CommitCursor, DeleteCursor, CancelScheduled,
     UpdateQuotas, Access, Register, Deregister, AssignServer, SetInbox, OpenProducer, CloseProducer, CreateTopic,
     DeleteTopic, ReadClock, TakeDigest, Membership, DeleteObjects, EndSession, DeleteLastValues, CancelJob, RunNow, PutSchedule,
-    PauseSchedule, RunSchedule, DeleteSchedule, Resume, AnnounceRelease, ChangeRelease, ChangeJobs, PauseQueue, Routing;
+    PauseSchedule, RunSchedule, DeleteSchedule, Resume, AnnounceRelease, ChangeRelease, ChangeJobs, PauseQueue, Routing,
+    PauseJobs, MuteProblem, DisconnectConsumer;
     operation_examples());
 
 fn operation_examples() -> Vec<Operation> {
@@ -174,6 +177,15 @@ fn operation_examples() -> Vec<Operation> {
         change(ReleaseChange::Activate),
         change(ReleaseChange::Delete),
         Operation::Routing { connection: Some(ID), change: Box::new(RoutingChange::TouchQueue(queue())) },
+        Operation::PauseJobs { queue: queue(), target: PauseTarget::Task(name("resize")), paused: true },
+        Operation::PauseJobs { queue: queue(), target: PauseTarget::Group("acme".into()), paused: false },
+        Operation::MuteProblem {
+            queue: queue(),
+            problem: Some(QueueProblem::JobStuck),
+            muted: true,
+            duration_ms: Some(300),
+        },
+        Operation::DisconnectConsumer { queue: queue(), consumer: ID },
     ]
 }
 
@@ -201,7 +213,7 @@ goldens!(outcomes, "operation-outcomes.hex", Outcome: Done, Created, Removed, Re
 goldens!(settings, "queue-settings.hex", QueueSetting:
     LeaseMs, GraceMs, Retry, TtlMs, MaxMessages, MaxBytes, Overflow, Paused, RateLimit, ConcurrencyLimit, ResultTtlMs,
     MaxResultBytes, DeclineTimeoutMs, GroupConcurrencyLimit, PrivateJobs, DefaultTask, UniquePerUser,
-    DropOldestResults; [
+    DropOldestResults, JobTimeoutMs, CancelledTtlMs; [
     QueueSetting::LeaseMs(300),
     QueueSetting::GraceMs(300),
     QueueSetting::Retry(RetrySetting::MaxAttempts(Some(300))),
@@ -224,6 +236,8 @@ goldens!(settings, "queue-settings.hex", QueueSetting:
     QueueSetting::DefaultTask(Some(name("store"))),
     QueueSetting::UniquePerUser(true),
     QueueSetting::DropOldestResults(true),
+    QueueSetting::JobTimeoutMs(Some(300)),
+    QueueSetting::CancelledTtlMs(Some(300)),
 ]);
 
 goldens!(job_states, "job-states.hex", JobState:
@@ -262,7 +276,7 @@ goldens!(queries, "queries.hex", Query:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
     Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus,
     Sessions, LastValues, LastValue, Job, LastWithKey, Schedules, Schedule, Releases, Jobs, JobDetails, JobQueues,
-    Dependencies, Tasks, Routing; [
+    Dependencies, Tasks, Routing, Why, Workers; [
     Query::Queues { after: Some(name("jobs")), limit: 300 },
     Query::Queue(name("jobs")),
     Query::Consumers { queue: name("jobs"), after: Some(ID), limit: 300 },
@@ -311,14 +325,18 @@ goldens!(queries, "queries.hex", Query:
     Query::Dependencies { job: jobs::job(), from: 2, limit: 300, with_results: true },
     Query::Tasks(name("jobs")),
     Query::Routing(Box::new(RoutingQuery::Queue(name("jobs")))),
+    Query::Why(WhySubject::Queue(name("jobs"))),
+    Query::Why(WhySubject::Job(jobs::job())),
+    Query::Why(WhySubject::Inbox(name("bob"))),
+    Query::Workers { after: Some((name("jobs"), ID)), limit: 300 },
 ]);
 
 goldens!(answers, "answers.hex", Answer:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
     Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus,
     Sessions, LastValues, LastValue, Job, LastWithKey, Schedules, Schedule, Releases, Jobs, JobDetails, JobQueues,
-    Dependencies, Tasks, Routing;
-    [answer_examples(), jobs::answers(), vec![Answer::Routing(Box::new(RoutingAnswer::IsBound(true)))]].concat());
+    Dependencies, Tasks, Routing, Why, Workers;
+    [answer_examples(), jobs::answers(), controls::answers(), vec![Answer::Routing(Box::new(RoutingAnswer::IsBound(true)))]].concat());
 
 fn client() -> ClientInfo {
     ClientInfo {
@@ -338,7 +356,7 @@ fn page<T>(item: T) -> Page<T> {
 }
 
 /// Neighbouring fields have different values, so that their order is pinned.
-fn answer_examples() -> Vec<Answer> {
+pub fn answer_examples() -> Vec<Answer> {
     let counters = Counters {
         received: 300,
         acked: 1,
@@ -350,6 +368,7 @@ fn answer_examples() -> Vec<Answer> {
         skipped: 7,
         cancelled: 8,
         replaced: 9,
+        ..Counters::default()
     };
     let rates = Rates { received_per_minute: 10, acked_per_minute: 11 };
     let stats = Stats {
@@ -391,6 +410,8 @@ fn answer_examples() -> Vec<Answer> {
         default_task: None,
         unique_per_user: false,
         drop_oldest_results: false,
+        job_timeout_ms: None,
+        cancelled_ttl_ms: None,
     };
     let schedule = ScheduleInfo {
         name: name("nightly"),
@@ -425,6 +446,10 @@ fn answer_examples() -> Vec<Answer> {
         dead_letter_percent: 0,
         waiting: 0,
         paused_for_ms: None,
+        pauses: Vec::new(),
+        paused_jobs: 0,
+        mutes: Vec::new(),
+        cancelled_jobs: 0,
     };
     let consumer = ConsumerInfo {
         id: ID,
@@ -470,6 +495,7 @@ fn answer_examples() -> Vec<Answer> {
             results: 6,
             result_bytes: 7,
             limited_by: Some(QueueLimit::Rate),
+            waiting: 0,
         }),
         Details::Topic(overview::TopicDetails { subscriptions: 2, retained: true, cursors: 3, slowest_cursor: None }),
         Details::Client(ClientDetails {

@@ -163,3 +163,25 @@ fn reads() {
     golden.frame("history", restante_proto::wire::client::REPLY_KIND, &history, &[]);
     golden.finish();
 }
+
+#[test]
+fn dry_runs() {
+    use restante_proto::routing::dry_run::*;
+    let mut golden = Golden::open("dry-runs.hex");
+    let headers = vec![("h".to_owned(), "1".to_owned())];
+    let query = |source| RoutingQuery::DryRun(DryRunRequest { source, headers: headers.clone(), payload_bytes: 300 });
+    golden.value("queries", &[DryRunSource::Topic(name("orders")), DryRunSource::Exchange("x".into())].map(query));
+    let place = DryRunPlace::new(DryRunPlaceKind::Queue, "jobs");
+    let route = |status| DryRunRoute::new(DryRunRouteKind::Binding, Some("x"), "eu", place.clone(), status);
+    let answer = DryRun {
+        rejection: Some(restante_proto::SendRejection::QueueFull),
+        is_unroutable: false,
+        targets: vec![DryRunTarget { fate: DryRunFate::Delivered, place: place.clone(), is_offline: true }],
+        more_targets: 2,
+        hidden_targets: Some(3),
+        routes: vec![route(DryRunStatus::Followed)],
+        misses: vec![DryRunRoute { unmatched: arguments(), ..route(DryRunStatus::HeaderMismatch) }],
+    };
+    golden.value("answer", &RoutingAnswer::DryRun(answer));
+    golden.finish();
+}

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use restante_proto::limits::usage::{LimitScope, Resource, ShareExceeded};
+use restante_proto::limits::usage::{Resource, ShareExceeded};
 use restante_proto::limits::{
     IDEMPOTENCY_KEY_COST_BYTES, JOB_RECORD_COST_BYTES, MESSAGE_OVERHEAD_BYTES, RESERVED_CLEAR_BYTES,
 };
@@ -72,19 +72,8 @@ fn claim_all(
 ) -> Result<(), ShareExceeded> {
     others.into_iter().try_for_each(|(owner, bytes)| budget.claim(logs.catalog, caller, owner, bytes))?;
     for (message, route) in messages {
-        route.logs.iter().try_for_each(|key| budget.claim_in(logs.catalog, caller, *key, cost(message)))?;
-        for key in std::mem::take(&mut route.recipients) {
-            match budget.claim_in(logs.catalog, caller, key, cost(message)) {
-                Ok(()) => route.recipients.push(key),
-                Err(ShareExceeded { scope: LimitScope::User | LimitScope::Owner, .. })
-                    if (is_publish(message) || matches!(message.to, Target::Exchange(_)))
-                        && !route.rejecting.contains(&key) =>
-                {
-                    route.skip(key)
-                }
-                Err(exceeded) => return Err(exceeded),
-            }
-        }
+        let may_skip = is_publish(message) || matches!(message.to, Target::Exchange(_));
+        route.claim(logs.catalog, budget, caller, cost(message), may_skip)?;
     }
     Ok(())
 }

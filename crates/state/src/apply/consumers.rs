@@ -8,12 +8,15 @@ use restante_proto::job::dependencies::JobRef;
 use restante_proto::limits::usage::Resource;
 use restante_proto::limits::{CLOSED_GRACE_MS, CONSUMERS_MAX, LEASE_MS_MAX, PREFETCH_MAX, SHORT_ERROR_BYTES};
 use restante_proto::messaging::consumer::{Attach, Attached, ConsumerLabel};
+use restante_proto::queue::controls::last_consumer_error;
 use restante_proto::queue::{LeaseStatus, Nack, PrefetchChange, Settlement, Tags, check_lease};
-use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Tag, Time};
+use restante_proto::request::operation::Outcome;
+use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, NamespaceId, Tag, Time};
 
 use super::budget;
 use crate::catalog::attachment::{Admission, Attachment};
 use crate::catalog::queuing::consumers::{BoundTo, Lease, Life, QueueConsumer, Taken};
+use crate::catalog::queuing::watch::LeaseWatch;
 use crate::entry::actor::Principal;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Response;
@@ -21,7 +24,8 @@ use crate::entry::work::SETTLED_PER_ENTRY_MAX;
 use crate::index::ready::Lane;
 use crate::index::store::inconsistent;
 use crate::logs::Logs;
-use crate::logs::leases::{Ending, tags_of};
+use crate::catalog::queuing::consumers::tags_of;
+use crate::logs::leases::Ending;
 
 fn range_of(tags: Tags) -> Range<u64> {
     tags.first.0..tags.last.0.saturating_add(1)
@@ -49,7 +53,7 @@ pub(super) fn attach_queue(
 ) -> Result<Attached, RequestError> {
     let known = logs.catalog.consumers.id_of(new.request_id);
     let named = known.filter(|id| attach.resumes.is_none_or(|resumed| logs.catalog.id_base.strip(resumed) == *id));
-    let current = named.and_then(|id| logs.catalog.consumers.get(id)).filter(|consumer| !consumer.has_ended());
+    let current = named.and_then(|id| logs.catalog.consumers.get(id)).filter(|consumer| !consumer.has_ended() && !consumer.is_disconnected);
     let current =
         current.filter(|consumer| consumer.bound.map(|it| it.connection) == options.bound.map(|it| it.connection));
     let taken = match (new.admit(attach, Epoch(0), current.map(|consumer| &consumer.attachment))?, known) {
@@ -150,6 +154,8 @@ fn new_consumer(
         confirms_stops,
         build: None,
         bound,
+        is_disconnected: false,
+        watch: LeaseWatch::default(),
     };
     Ok((key, Taken::new(context.id, consumer)))
 }
@@ -180,7 +186,10 @@ pub(super) fn settle(
             settlements.iter().map(|(tags, _)| (*tags, logs.catalog.lease_status(principal, consumer, tags.first)));
         return Ok(Response::Settled { lease_ms: 0, statuses: statuses.collect() });
     };
+    let first_unstarted = taken.consumer.started + 1;
     taken.consumer.started = taken.consumer.started.max(started.0.min(taken.consumer.last_tag));
+    let newly_started = first_unstarted..taken.consumer.started + 1;
+    logs.start_timeouts(&mut taken.consumer, newly_started);
     if let Some(PrefetchChange { revision, prefetch }) = prefetch
         && revision > taken.consumer.prefetch_revision
     {
@@ -264,22 +273,51 @@ fn apply_settlement(
         }
         Settlement::Return => logs.end_leases(taken, tags, Ending::Unseen(LeaseStatus::Released), emit)?,
         Settlement::Renew => {
-            for (tags, lease) in taken.consumer.leases_in(tags).collect::<Vec<_>>() {
+            for (tags, lease) in extendable(&taken.consumer, tags) {
                 taken.consumer.set_lease(tags, Lease { deadline: lease.deadline.max(after(lease_ms)), ..lease });
             }
         }
         Settlement::Extend { lease_ms: chosen } => {
             let deadline = after(chosen.unwrap_or(lease_ms));
-            for (tags, lease) in taken.consumer.leases_in(tags).collect::<Vec<_>>() {
+            for (tags, lease) in extendable(&taken.consumer, tags) {
                 taken.consumer.set_lease(tags, Lease { deadline, ..lease });
             }
         }
         Settlement::Progress(progress) => {
-            taken.consumer.set_lease(first, Lease { deadline: lease.deadline.max(after(lease_ms)), ..lease });
+            taken.consumer.watch.report(first.start, logs.catalog.time);
+            if lease.stop.is_none() {
+                taken.consumer.set_lease(first, Lease { deadline: lease.deadline.max(after(lease_ms)), ..lease });
+            }
             logs.set_progress(key, offset, progress)?;
         }
     }
     Ok(true)
+}
+
+/// The running leases within `tags` whose deadlines a consumer may move.
+fn extendable(consumer: &QueueConsumer, tags: Range<u64>) -> Vec<(Range<u64>, Lease)> {
+    consumer.leases_in(tags).filter(|(_, lease)| lease.stop.is_none()).collect()
+}
+
+/// Disconnects a consumer on an operator's request.
+pub(super) fn disconnect(
+    logs: &mut Logs<'_>,
+    (namespace, queue): (NamespaceId, &str),
+    consumer: ConsumerId,
+    emit: EffectSink<'_>,
+) -> Result<Outcome, RequestError> {
+    let key = logs.catalog.queue_key(namespace, queue)?;
+    let log = logs.catalog.destinations.get(key).log_id();
+    let id = logs.catalog.id_base.strip(consumer);
+    logs.catalog.consumers.get(id).filter(|it| it.queue == log && !it.has_ended()).ok_or(ErrorCode::ConsumerEnded)?;
+    let destination = logs.catalog.destinations.get(key);
+    let is_temporary = destination.declared().is_some_and(|it| it.declaration.auto_delete)
+        || logs.catalog.queue(key)?.ends_with_group;
+    if is_temporary && destination.messages() > 0 && logs.catalog.subscribed_to(key).eq([id]) {
+        return Err(last_consumer_error().into());
+    }
+    let stopped = logs.disconnect_consumer(key, id, emit)?;
+    Ok(Outcome::Changed { changed: stopped as u32, skipped: 0 })
 }
 
 pub(super) fn close_consumer(

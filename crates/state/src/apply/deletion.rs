@@ -59,6 +59,9 @@ pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink
             logs.discard_parked(destination.log_id(), emit)?;
         }
     }
+    if destination.queue().is_some_and(|queue| queue.cancelled.jobs > 0) {
+        logs.discard_all_cancelled(destination.log_id(), emit)?;
+    }
     logs.catalog.waiting_letters.wake_sources_of(destination.log_id());
     let held = destination.meter.held();
     logs.catalog.activity.count(&mut destination, Event::Ended(ReleaseReason::Deregistered), held);

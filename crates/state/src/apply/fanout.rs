@@ -206,6 +206,12 @@ pub(super) fn store(
         let sender = Some((send.context.origin, send.producer));
         logs.catalog.mark_publish((send.context.namespace(), topic), sender, send.options.last_value.is_some());
     }
+    if route.is_unroutable()
+        && send.options.last_value.is_none()
+        && matches!(send.to, Target::Topic(_) | Target::Broadcast | Target::Exchange(_))
+    {
+        logs.count_unroutable(send.context.namespace(), send.sizes.len() as u64);
+    }
     let inboxes = route.recipients.len() as u32;
     let full = route.missed();
     let expires_at = store_run(

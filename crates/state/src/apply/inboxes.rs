@@ -60,6 +60,10 @@ pub(super) fn link_inbox(
     let id = client.id;
     let epoch = client.inbox.epoch();
     client.last_seen = logs.catalog.time;
+    if client.inbox.connected_server().is_none() {
+        // The messages have waited for an offline client, which is no standstill.
+        client.observed.progress_at = logs.catalog.time;
+    }
     if let (Admission::Resumed, Some(current)) = (admission, &mut client.inbox.consumer) {
         disconnect(current, id, epoch, emit);
         current.resume(new);

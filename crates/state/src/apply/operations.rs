@@ -8,7 +8,7 @@ use restante_proto::security::permission::{Action, Authorizer, Kind, Need};
 use restante_proto::{ErrorCode, RequestId};
 
 use super::{
-    accounts, clients, inboxes, jobs, producers, queues, releases, remembered, routing, schedules, servers, topics,
+    accounts, clients, consumers, inboxes, jobs, producers, queues, releases, remembered, routing, schedules, servers, topics,
 };
 use crate::catalog::Catalog;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
@@ -158,6 +158,13 @@ fn apply_operation(
         Operation::CancelJob { queue, job } => jobs::cancel_job(logs, context, &queue, job, emit),
         Operation::ChangeJobs(change) => jobs::change_jobs(logs, context, &change, emit),
         Operation::PauseQueue { queue, duration_ms } => queues::pause_queue(logs, namespace, &queue, duration_ms),
+        Operation::PauseJobs { queue, target, paused } => queues::pause_jobs(logs, namespace, &queue, target, paused),
+        Operation::MuteProblem { queue, problem, muted, duration_ms } => {
+            queues::mute_problem(logs, (namespace, &queue), problem, muted.then_some(duration_ms))
+        }
+        Operation::DisconnectConsumer { queue, consumer } => {
+            consumers::disconnect(logs, (namespace, &queue), consumer, emit)
+        }
         Operation::RunNow { queue, job } => jobs::run_now(logs, (namespace, &queue), job, emit),
         Operation::PutSchedule { name, schedule } => Ok(schedules::put_schedule(logs, context, name, *schedule)?),
         Operation::PauseSchedule { name, paused } => Ok(schedules::pause_schedule(logs, context, &name, paused)?),

@@ -1,5 +1,7 @@
 //! Declares, changes and deletes queues, and removes or redrives their messages on request.
 
+use restante_proto::limits::PAUSES_PER_QUEUE_MAX;
+use restante_proto::queue::controls::{PauseTarget, QueueProblem};
 use restante_proto::queue::{QueueSetting, QueueSettings};
 use restante_proto::request::operation::Outcome;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, Time};
@@ -102,6 +104,55 @@ pub(super) fn pause_queue(
     let until = &mut logs.catalog.queue_mut(key)?.jobs.paused_until;
     *until = end.max(*until);
     logs.review_later(key);
+    Ok(Outcome::Done)
+}
+
+pub(super) fn pause_jobs(
+    logs: &mut Logs<'_>,
+    namespace: NamespaceId,
+    name: &str,
+    target: PauseTarget,
+    paused: bool,
+) -> Result<Outcome, RequestError> {
+    let key = logs.catalog.queue_key(namespace, name)?;
+    target.check()?;
+    let pauses = &mut logs.catalog.queue_mut(key)?.pauses;
+    match (pauses.binary_search(&target), paused) {
+        (Err(_), true) if pauses.len() >= PAUSES_PER_QUEUE_MAX => {
+            let reason = format!(
+                "a queue can have at most {PAUSES_PER_QUEUE_MAX} paused tasks and groups; resume one, or pause the whole queue"
+            );
+            return Err(ErrorCode::InvalidSetting(reason).into());
+        }
+        (Err(position), true) => pauses.insert(position, target),
+        (Ok(position), false) => drop(pauses.remove(position)),
+        _ => return Ok(Outcome::Done),
+    }
+    let destination = logs.catalog.destinations.get_mut(key);
+    // The jobs have waited for the pause, which is no standstill.
+    destination.observed.progress_at = logs.catalog.time;
+    logs.apply_pauses(key)?;
+    logs.review_later(key);
+    Ok(Outcome::Done)
+}
+
+/// Mutes one kind of problem, or all kinds for `None`. `mute` is `None` to unmute, or else has the duration in milliseconds.
+pub(super) fn mute_problem(
+    logs: &mut Logs<'_>,
+    (namespace, name): (NamespaceId, &str),
+    problem: Option<QueueProblem>,
+    mute: Option<Option<u64>>,
+) -> Result<Outcome, RequestError> {
+    let key = logs.catalog.queue_key(namespace, name)?;
+    let now = logs.catalog.time;
+    let is_named = |kind: &QueueProblem| problem.is_none_or(|named| named == *kind);
+    let mutes = &mut logs.catalog.queue_mut(key)?.mutes;
+    mutes.retain(|(kind, until)| !is_named(kind) && until.is_none_or(|until| until > now));
+    if let Some(duration_ms) = mute {
+        let until = duration_ms.map(|millis| Time(now.0.saturating_add(millis)));
+        mutes.extend(QueueProblem::ALL.into_iter().filter(is_named).map(|kind| (kind, until)));
+        mutes.sort_unstable();
+    }
     Ok(Outcome::Done)
 }
 

@@ -258,6 +258,7 @@ fn send_unique(
             if holds_keys {
                 merge(logs, &send, key, &holder)?;
             }
+            logs.count_merged(key);
             return Ok(SendOutcome::Merged(last.id));
         };
         let node = logs.index.jobs.node([log.0, last.id.0])?;

@@ -14,6 +14,8 @@ use restante_proto::limits::{
 use restante_proto::messaging::internal::INTERNAL_REQUEST_ID_MIN;
 use restante_proto::messaging::retention::{Bookmark, Retention, Start};
 use restante_proto::messaging::sharing::Address;
+use restante_proto::queue::controls::{Mute, PauseTarget, QueueProblem};
+use restante_proto::request::command::group_number;
 use restante_proto::queue::{History, QueueSetting, QueueSettings, RetryPolicy};
 use restante_proto::security::permission::{Action, Grants, Kind};
 use restante_proto::small_map::SmallMap;
@@ -394,7 +396,7 @@ pub(crate) struct Queue {
     pub bucket: TokenBucket,
     /// The deadline of its timer.
     pub review_at: Option<Time>,
-    /// Number of messages that wait for an earlier one with their key, or for a slot of their group.
+    /// Number of messages that wait for an earlier one with their key or for a slot of their group, or are paused.
     pub blocked: u64,
     /// The consumer that was last given messages. The next turn is that of its successor.
     pub last_served: Id,
@@ -421,6 +423,17 @@ pub(crate) struct Queue {
     pub jobs: QueueJobs,
     #[serde(default, with = "restante_proto::release::v0_3")]
     pub amqp: Option<Box<Declared>>,
+    /// The tasks and groups that are paused, in ascending order.
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub pauses: Vec<PauseTarget>,
+    /// How many of [`Self::blocked`] are paused.
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub paused_jobs: u64,
+    /// Its muted problems in ascending order, each with the end of the mute. Ended ones stay until the next change.
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub mutes: Vec<(QueueProblem, Option<Time>)>,
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub cancelled: CancelledJobs,
     /// The offsets that are leased, and their number. Both are derived from the consumers.
     #[serde(skip)]
     pub leased: RangeSet<u64>,
@@ -429,6 +442,20 @@ pub(crate) struct Queue {
     /// Every message below this offset is leased. It shortens searches and has no influence on their results.
     #[serde(skip)]
     pub unleased_from: u64,
+}
+
+/// The cancelled jobs that a queue keeps for a retry.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CancelledJobs {
+    pub jobs: u64,
+    /// What they count against storage quotas.
+    pub bytes: u64,
+    /// The running number of the latest one.
+    pub last_number: u64,
+    /// The running number up to which a purge has discarded them.
+    pub purged_up_to: u64,
+    /// The running number of the oldest one, and the time of its cancel.
+    pub oldest: Option<(u64, Time)>,
 }
 
 /// A queue's part in the [`JobTables`](crate::index::jobs::JobTables), and its pause.
@@ -451,10 +478,11 @@ pub(crate) struct QueueJobs {
     pub next_position: u64,
 }
 
-/// A pass over a queue whose groups have a new concurrency limit, with its next offset.
+/// A pass over a queue whose groups have a new concurrency limit, or whose pauses have changed, with its next offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Regrouping {
-    /// Takes the slots of the ready jobs up to the second offset; later ones have none. The queue leases nothing meanwhile.
+    /// Takes the slots of the ready jobs up to the second offset; later ones have none. It also pauses and resumes
+    /// jobs. The queue leases nothing meanwhile.
     Block(u64, u64),
     /// Gives out the free slots.
     Admit(u64),
@@ -482,6 +510,7 @@ impl Queue {
             self.error_bytes,
             self.jobs.relation_bytes,
             self.jobs.detail_bytes,
+            self.cancelled.bytes,
         ]
         .into_iter()
         .fold(self.results.bytes, u64::saturating_add)
@@ -490,6 +519,26 @@ impl Queue {
     /// The milliseconds that are left of a pause for a time.
     pub fn paused_for_ms(&self, now: Time) -> Option<u64> {
         (self.jobs.paused_until > now).then(|| self.jobs.paused_until.0 - now.0)
+    }
+
+    /// The mutes that are in effect at `now`.
+    pub fn mutes_at(&self, now: Time) -> impl Iterator<Item = Mute> {
+        let current = self.mutes.iter().filter(move |(_, until)| until.is_none_or(|until| until > now));
+        current.map(move |&(problem, until)| Mute { problem, remaining_ms: until.map(|until| until.0 - now.0) })
+    }
+
+    /// Whether a task or a group is paused, or jobs have yet to be resumed.
+    pub fn has_pauses(&self) -> bool {
+        !self.pauses.is_empty() || self.paused_jobs > 0
+    }
+
+    /// The pauses that apply to a job with this task header and this [group number](group_number).
+    pub fn pauses_of<'a>(&'a self, task: Option<&'a Name>, group: u64) -> impl Iterator<Item = &'a PauseTarget> {
+        let task = task.or(self.settings.default_task.as_ref());
+        self.pauses.iter().filter(move |pause| match pause {
+            PauseTarget::Task(paused) => Some(paused) == task,
+            PauseTarget::Group(paused) => group_number(paused.as_bytes()) == group,
+        })
     }
 
     /// Number of declined messages that are ready.

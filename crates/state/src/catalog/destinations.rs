@@ -195,10 +195,23 @@ impl Destinations {
         self.after(&self.names(namespace).queues, name)
     }
 
-    /// The queues, or for any other role the clients, in name order from `from`.
+    /// The retained topics and families after `name`, in name order.
+    pub fn retained_after<'a>(
+        &'a self,
+        namespace: NamespaceId,
+        name: Option<&Name>,
+    ) -> impl Iterator<Item = &'a Destination> + use<'a> {
+        self.after(&self.names(namespace).topics, name)
+    }
+
+    /// The queues, the retained topics, or for any other role the clients, in name order from `from`.
     pub fn range(&self, namespace: NamespaceId, role: Role, from: Bound<&Name>) -> impl Iterator<Item = &Destination> {
         let names = self.names(namespace);
-        let index = if role == Role::Queue { &names.queues } else { &names.clients };
+        let index = match role {
+            Role::Queue => &names.queues,
+            Role::Topic => &names.topics,
+            _ => &names.clients,
+        };
         index.range::<Name, _>((from, Bound::Unbounded)).map(|(_, key)| self.get(*key))
     }
 

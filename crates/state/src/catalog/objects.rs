@@ -62,6 +62,8 @@ pub(crate) struct Catalog {
     pub time: Time,
     pub utc: Timestamp,
     utc_error_ms: u64,
+    /// The time of the checkpoint that this server has loaded. It has observed no progress from before that. It is not replicated.
+    pub loaded_at: Time,
     /// While a restored cluster is paused, the last stamp of its backup.
     pub paused_at: Option<Stamp>,
     /// Whether the pause ends after the current entry. Ending it at once would lease messages before their timers fire.

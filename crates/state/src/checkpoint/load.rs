@@ -340,6 +340,7 @@ impl Loader {
             | Kind::KeptResult
             | Kind::WaitingLetter
             | Kind::ParkedLetter
+            | Kind::CancelledRow
             | Kind::InLine
             | Kind::Head
             | Kind::HeldSlots
@@ -562,6 +563,7 @@ impl Loader {
         if !self.catalog.accounts.is_complete() {
             return Err(LoadError::Inconsistent("an object has no account"));
         }
+        self.catalog.loaded_at = self.catalog.time;
         self.catalog.accounts.changed.clear();
         self.catalog.changes = Changes::stored(self.catalog.applied);
         Ok((self.catalog, record))

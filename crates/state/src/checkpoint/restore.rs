@@ -118,6 +118,7 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         | Kind::KeptResult
         | Kind::WaitingLetter
         | Kind::ParkedLetter
+        | Kind::CancelledRow
         | Kind::InLine
         | Kind::Head
         | Kind::HeldSlots
@@ -260,6 +261,7 @@ impl IdRenewal {
             | Kind::KeptResult
             | Kind::WaitingLetter
             | Kind::ParkedLetter
+        | Kind::CancelledRow
             | Kind::InLine
             | Kind::Head
             | Kind::HeldSlots

@@ -16,6 +16,7 @@ use crate::index::annotations::{Annotation, ChainEnd, LateJob, Slot};
 use crate::index::delays::Due;
 use crate::index::jobs::{DeadJob, HeldSlots, SlotWaiter};
 use crate::index::keys::KeyedSend;
+use crate::index::cancelled::CancelledRow;
 use crate::index::letters::{Head, ParkedLetter, WaitingLetter};
 use crate::index::log::{CopyKind, LogId, SpanRow};
 use crate::index::ranks::{RANK_LEVELS, RankNode};
@@ -71,6 +72,8 @@ enum Relation {
     Nodes,
     /// A node counts its dependents, and each of those has it as a dependency.
     Dependents,
+    /// A queue counts its cancelled jobs, and each of those is listed by its age.
+    Cancelled,
     /// Each dead letter with a task is listed.
     DeadJobs,
     /// A group counts its slots, and lists the jobs that wait for one.
@@ -81,7 +84,7 @@ enum Relation {
     Lines,
 }
 
-const MISMATCHES: [&str; 22] = [
+const MISMATCHES: [&str; 23] = [
     "the runs do not match the spans and timers that refer to them",
     "the runs do not match the retained messages",
     "the runs do not match the stored contents",
@@ -100,6 +103,7 @@ const MISMATCHES: [&str; 22] = [
     "the runs do not match their summaries",
     "the queues do not match their nodes and tasks",
     "the dependencies do not match their dependents",
+    "the queues do not match their cancelled jobs",
     "the dead letters do not match the lists of their tasks",
     "the slots of groups do not match the annotations",
     "the queues do not match their waiting dead letters",
@@ -297,6 +301,14 @@ impl Verifier {
                 self.subtract(Relation::PendingCopies, parked.letter.span.run.0, 1);
                 (Relation::Letters, log, live)
             }
+            Kind::CancelledRow => match decode(&mut found.cancelled, key, value)? {
+                CancelledRow::Job(job) => {
+                    self.subtract(Relation::PendingCopies, job.span.run.0, 1);
+                    self.add(Relation::Cancelled, !log ^ third, job.number);
+                    (Relation::Cancelled, log, live)
+                }
+                CancelledRow::Order(_) => (Relation::Cancelled, !log ^ third, second),
+            },
             Kind::InLine => {
                 decode(&mut found.lines, key, value).map(|it: InLine| (Relation::Lines, log ^ fourth, it.id.0))?
             }
@@ -365,6 +377,7 @@ impl Verifier {
             self.add(Relation::LogLength, log, inbox.backlog());
             self.add(Relation::LogLength, !log, inbox.usage.replayed);
             self.add(Relation::Letters, log, client.declared().map_or(0, |it| it.held_letters()));
+            self.add(Relation::Cancelled, log, client.queue().map_or(0, |queue| queue.cancelled.jobs));
             self.add(Relation::Tiered, log, client.tier().messages);
             self.add(Relation::RetainedMessages, log, inbox.retained.messages);
             self.add(Relation::Annotations, log, client.details().annotated.count);

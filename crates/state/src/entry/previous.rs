@@ -150,8 +150,19 @@ impl Rules {
         !self.is_before_0_4
     }
 
+    /// 0.3 counts neither merged jobs, nor unroutable messages outside their exchange, nor the dead letters that are discarded with
+    /// their queue.
+    pub fn counts_all_endings(self) -> bool {
+        !self.is_before_0_4
+    }
+
     /// 0.3 treats the [control headers](restante_proto::job::headers) like any others.
     pub fn reads_control_headers(self) -> bool {
+        !self.is_before_0_4
+    }
+
+    /// Release 0.3 discards a cancelled job at once, so it cannot be retried.
+    pub fn keeps_cancelled_jobs(self) -> bool {
         !self.is_before_0_4
     }
 

@@ -199,7 +199,7 @@ pub enum Work {
     Ack,
     /// Passes the changes of jobs on: the number of steps that the entry has taken within its budget.
     Dependents,
-    /// Applies the concurrency limit of groups: 0 and an offset in the first pass. In the second: 1, an offset, and `u64::MAX` minus
+    /// Applies the concurrency limit of groups, and the pauses of tasks and groups: 0 and an offset in the first pass. In the second: 1, an offset, and `u64::MAX` minus
     /// the number of blocked jobs.
     Regrouping,
     /// Changes the jobs of a bulk action: their position in its list.
@@ -215,4 +215,6 @@ pub enum Work {
     ParkedLetters,
     /// Discards the parked dead letters of a deleted queue: the log of the next one's target, and its running number.
     DeletedParkedLetters,
+    /// Discards the cancelled jobs that a queue no longer keeps, or that a deleted queue has left: their running number.
+    CancelledJobs,
 }

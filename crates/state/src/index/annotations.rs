@@ -80,11 +80,18 @@ pub(crate) enum Slot {
     Held,
     /// The job, which has this priority, is blocked until it gets one.
     Awaited(u8),
+    /// The job is blocked, because its task or its group is paused.
+    Paused,
 }
 
 impl Slot {
     pub fn is_awaited(self) -> bool {
         matches!(self, Self::Awaited(_))
+    }
+
+    /// Whether it keeps its job from being ready.
+    pub fn blocks(self) -> bool {
+        matches!(self, Self::Awaited(_) | Self::Paused)
     }
 }
 
@@ -119,9 +126,9 @@ impl Row for Annotation {
 }
 
 impl Annotation {
-    /// Whether an earlier message with the same key is still in the log, or it waits for a slot.
+    /// Whether an earlier message with the same key is still in the log, it waits for a slot, or it is paused.
     pub fn is_blocked(&self) -> bool {
-        self.link.is_some_and(|link| link.previous != 0) || self.slot.is_awaited()
+        self.link.is_some_and(|link| link.previous != 0) || self.slot.blocks()
     }
 
     /// The size of its attempts and deaths, and of its errors beyond what the fixed overhead of a message covers, in bytes.

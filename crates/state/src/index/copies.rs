@@ -55,7 +55,7 @@ impl Index {
     /// Removes what counts or lists the former `slot` of the job at `offset`.
     pub fn leave_slot(&mut self, log: LogId, offset: u64, group: u64, slot: Slot) -> io::Result<()> {
         match slot {
-            Slot::Unused => Ok(()),
+            Slot::Unused | Slot::Paused => Ok(()),
             Slot::Held => self.jobs.count_slot(log, group, -1),
             Slot::Awaited(priority) => {
                 self.jobs.slot_waiters.remove(slot_waiter_key(log, group, priority, offset)).map(drop)
@@ -72,8 +72,16 @@ impl Index {
 
     /// Whether a job is kept out of its queue because it waits for its dependencies or its unique key.
     pub(crate) fn is_waiting(&self, job: [u64; 2]) -> io::Result<bool> {
-        let Some(due) = self.due.get(job)? else { return Ok(false) };
-        Ok(matches!(self.timers.get(delay_key(job, *due))?.as_deref(), Some(Timer::Delay(it)) if it.is_waiting))
+        Ok(self.scheduled_copy(job)?.is_some_and(|delayed| delayed.is_waiting))
+    }
+
+    /// The delayed copy under this row of the schedule, if there is one.
+    pub(crate) fn scheduled_copy(&self, row: [u64; 2]) -> io::Result<Option<Delayed>> {
+        let Some(due) = self.due.get(row)? else { return Ok(None) };
+        match self.timers.get(delay_key(row, *due))?.as_deref() {
+            Some(Timer::Delay(delayed)) => Ok(Some(delayed.clone())),
+            _ => Err(inconsistent("a scheduled message has no timer")),
+        }
     }
 
     /// Takes a copy that will return at another offset out of its expiry timer, so that retries do not grow the timer.

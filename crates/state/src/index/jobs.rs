@@ -5,9 +5,11 @@ use std::io;
 
 use restante_proto::job::statistics::TaskStats;
 use restante_proto::storage::records::Change;
+use restante_proto::{Id, MessageId, Time};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::cancelled::{CancelledJob, CancelledRow, cancelled_key};
 use super::letters::{Head, ParkedLetter, WaitingLetter};
 use super::log::LogId;
 use super::records::Kind;
@@ -55,7 +57,7 @@ macro_rules! rows {
 
 rows!(Node true, KeptResult false, DependsOn false, Dependent true, Mark true, UniqueJob false);
 rows!(DeadJob true, TaskStats true, HeldSlots false, SlotWaiter true, WaitingLetter false, Head false);
-rows!(ParkedLetter true, InLine true);
+rows!(ParkedLetter true, InLine true, CancelledRow true);
 
 macro_rules! tables {
     ($($(#[$added:meta])? $table:ident: $type:ty,)*) => {
@@ -125,6 +127,8 @@ tables! {
     parked: Table<3, ParkedLetter>,
     #[serde(default, with = "restante_proto::release::v0_4")]
     lines: Table<4, InLine>,
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    cancelled: Table<3, CancelledRow>,
 }
 
 impl JobTables {
@@ -170,6 +174,27 @@ impl JobTables {
             }
         }
         Ok((Some(false), followed))
+    }
+
+    /// The cancelled job `id`, if `log` has a row for it.
+    pub fn cancelled_job(&self, log: LogId, id: MessageId) -> io::Result<Option<Box<CancelledJob>>> {
+        if self.cancelled.len() == 0 {
+            return Ok(None);
+        }
+        match self.cancelled.get(cancelled_key(log, id))?.map(|row| row.into_owned()) {
+            Some(CancelledRow::Job(job)) => Ok(Some(job)),
+            Some(CancelledRow::Order(_)) => Err(inconsistent("a cancelled job has the wrong kind of row")),
+            None => Ok(None),
+        }
+    }
+
+    /// The running number and the id of the oldest cancelled job in `log`, and the time of its cancel.
+    pub fn oldest_cancelled(&mut self, LogId(log): LogId) -> io::Result<Option<(u64, MessageId, Time)>> {
+        match self.cancelled.first_in([log, 1, 0], [log, u64::MAX, u64::MAX])? {
+            Some(([_, number, id], CancelledRow::Order(at))) => Ok(Some((number, Id(id), at))),
+            Some(_) => Err(inconsistent("a cancelled job has the wrong kind of row")),
+            None => Ok(None),
+        }
     }
 
     pub fn held_slots(&self, log: LogId, group: u64) -> io::Result<u64> {

@@ -3,6 +3,7 @@
 //! It knows logs only by their ids, and nothing of clients, queues or topics.
 
 pub(crate) mod annotations;
+pub(crate) mod cancelled;
 mod copies;
 pub(crate) mod deadline;
 pub(crate) mod delays;

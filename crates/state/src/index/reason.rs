@@ -18,6 +18,8 @@ pub(crate) enum ReleaseReason {
     Skipped,
     Cancelled,
     Replaced,
+    /// It was a unique job, and another job had its key.
+    Merged,
 }
 
 impl ReleaseReason {
@@ -39,9 +41,13 @@ impl ReleaseReason {
             Self::Deregistered => &mut outcome.ended,
             Self::Expired => &mut outcome.expired,
             Self::DeadLettered => &mut outcome.dead_lettered,
-            Self::Dropped | Self::Redriven | Self::Purged | Self::Skipped | Self::Cancelled | Self::Replaced => {
-                &mut outcome.dropped
-            }
+            Self::Dropped
+            | Self::Redriven
+            | Self::Purged
+            | Self::Skipped
+            | Self::Cancelled
+            | Self::Replaced
+            | Self::Merged => &mut outcome.dropped,
         };
         *count = count.saturating_add(1);
     }
@@ -58,6 +64,7 @@ impl ReleaseReason {
             Self::Skipped => &mut counters.skipped,
             Self::Cancelled => &mut counters.cancelled,
             Self::Replaced => &mut counters.replaced,
+            Self::Merged => &mut counters.merged,
         };
         *count = count.wrapping_add(messages);
     }

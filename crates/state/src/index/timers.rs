@@ -106,6 +106,7 @@ impl TimerKey {
             Sweep::EndedFilters => 7,
             Sweep::DeletedLetters { .. } => 8,
             Sweep::DeletedParkedLetters => 9,
+            Sweep::DeletedCancelledJobs => 10,
         };
         Self::trim(log, u64::MAX / 2 + kind)
     }
@@ -191,6 +192,8 @@ pub(crate) enum Sweep {
     DeletedLetters { numbers: Range<u64> },
     /// The parked dead letters of a queue that was deleted.
     DeletedParkedLetters,
+    /// The cancelled jobs that a deleted queue has kept.
+    DeletedCancelledJobs,
 }
 
 impl Timer {

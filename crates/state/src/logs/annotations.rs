@@ -12,21 +12,8 @@ use restante_proto::queue::History;
 use super::work::Logs;
 use crate::index::annotations::{Annotated, Annotation, ChainEnd, KeyHash, KeyLink, Slot, chain_key};
 use crate::index::log::Located;
-use crate::index::store::inconsistent;
 
 impl Logs<'_> {
-    /// Returns a message's annotation, which is added if it has none.
-    pub(super) fn annotate(&mut self, key: u32, offset: u64) -> io::Result<&mut Annotation> {
-        let log = self.catalog.destinations.get(key).log_id();
-        if self.catalog.destinations.get(key).annotation(self.index, offset)?.is_none() {
-            self.insert_annotation(key, offset, Annotation::default());
-        }
-        let annotation = self.index.annotations.get_mut([log.0, offset])?;
-        let annotation = annotation.ok_or_else(|| inconsistent("an annotation is missing"))?;
-        self.index.changed_text_bytes += annotation.error_bytes();
-        Ok(annotation)
-    }
-
     /// Changes the errors in a message's history, and charges a queue for them.
     pub(super) fn change_errors(&mut self, key: u32, offset: u64, change: impl FnOnce(&mut History)) -> io::Result<()> {
         self.history_mut(key, offset)?;
@@ -55,15 +42,6 @@ impl Logs<'_> {
         let annotated = &mut self.catalog.destination_mut(key).details_mut().annotated;
         annotated.last_history = annotated.last_history.max(offset);
         Ok(self.annotate(key, offset)?.history.get_or_insert_default())
-    }
-
-    fn insert_annotation(&mut self, key: u32, offset: u64, annotation: Annotation) {
-        let destination = self.catalog.destination_mut(key);
-        let log = destination.log_id();
-        let annotated = &mut destination.details_mut().annotated;
-        annotated.count = annotated.count.saturating_add(1);
-        annotated.last = annotated.last.max(offset);
-        self.index.annotations.insert([log.0, offset], annotation);
     }
 
     /// Adds a message that was just appended to the chain of its key. Returns the offset of its predecessor, or 0.
@@ -109,7 +87,8 @@ impl Logs<'_> {
             {
                 queue.dead_letters_from.insert(origin, (count - 1, size.saturating_sub(bytes)));
             }
-            queue.blocked = queue.blocked.saturating_sub(annotation.slot.is_awaited().into());
+            queue.blocked = queue.blocked.saturating_sub(annotation.slot.blocks().into());
+            queue.paused_jobs = queue.paused_jobs.saturating_sub((annotation.slot == Slot::Paused).into());
             if annotation.slot == Slot::Held {
                 self.pass_slot(key, annotation.group)?;
             }

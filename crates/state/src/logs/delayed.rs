@@ -128,6 +128,7 @@ impl Logs<'_> {
             Place::Queued(message) => self.withdraw(key, message.first, reason, emit),
             Place::DeadLetter(holder, message) => self.withdraw(*holder, message.first, reason, emit),
             Place::Scheduled(_) => self.cancel(log.0, (id, id), reason, &mut 1, emit).map(|_| true),
+            Place::Cancelled(_) => self.discard_cancelled(log, Id(id)).map(|()| true),
             Place::Ended(_) => Ok(false),
         }
     }
@@ -218,6 +219,9 @@ impl Logs<'_> {
             DelayedTo::Subscribers { namespace, .. } | DelayedTo::LastValue { namespace, .. } => {
                 for key in &route.recipients {
                     self.free_capacity(*key, arrival.bytes, 0, emit)?;
+                }
+                if route.is_unroutable() && matches!(to, DelayedTo::Subscribers { .. }) {
+                    self.count_unroutable(namespace, 1);
                 }
                 self.index.add_copies(span, route.recipients.len() as u32)?;
                 self.index.add_copies(Span { copy: CopyKind::Retained, ..span }, route.logs.len() as u32)?;

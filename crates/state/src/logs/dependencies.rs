@@ -125,7 +125,7 @@ impl Logs<'_> {
 
     /// Whether the dependencies of a job can still be read.
     fn needs_dependencies(&self, [log, id]: JobKey, node: &Node, waiter: Waiter) -> io::Result<bool> {
-        if node.ended.is_none() || node.is_dead_letter {
+        if node.ended.is_none() || node.is_dead_letter || self.is_kept([log, id])? {
             return Ok(true);
         }
         let Some(key) = self.catalog.owner_of(LogId(log)).filter(|_| waiter.removed == 0) else { return Ok(false) };
@@ -160,6 +160,19 @@ impl Logs<'_> {
             }
             progress.on_failure
         })?;
+        // A job that was cancelled together with this dependency comes back with it.
+        let was_cancelled_by_it = before.waiter.is_some_and(|waiter| match waiter.phase {
+            Phase::Waiting => counted == Verdict::Failed(JobState::Cancelled),
+            Phase::Failed => counted.is_failure(),
+            Phase::Released => false,
+        });
+        if was_cancelled_by_it
+            && !verdict.is_failure()
+            && self.index.jobs.cancelled_job(LogId(job[0]), Id(job[1]))?.is_some_and(|kept| kept.follows_dependency)
+            && let Some(key) = self.catalog.owner_of(LogId(job[0]))
+        {
+            self.restore_cancelled(key, Id(job[1]))?;
+        }
         let what = match (verdict, policy) {
             (Verdict::Pending | Verdict::Acked, _) | (_, OnFailure::Run) | (Verdict::Retryable, OnFailure::Wait) => {
                 if self.index.jobs.node(job)?.verdict() != before.verdict() {
@@ -222,9 +235,13 @@ impl Logs<'_> {
         Ok(Some(delayed))
     }
 
-    /// Dead-letters a waiting job with an error. Without one, or without room for it, the job is cancelled.
+    /// Dead-letters a waiting job with an error. Without one, or without room for it, the job is cancelled. In the first case a
+    /// dependency was cancelled, so the job is kept for a retry of that.
     fn fail(&mut self, job: JobKey, error: Option<String>, emit: EffectSink<'_>) -> io::Result<()> {
         let Some((key, delayed)) = self.end_wait(job, Phase::Failed, emit)? else { return Ok(()) };
+        if error.is_none() {
+            self.keep_delayed(key, &delayed, None, true)?;
+        }
         if error.is_none() || !self.can_dead_letter(key, self.index.content_bytes(delayed.span)?) {
             return self.end_delayed(&delayed, ReleaseReason::Cancelled, emit);
         }

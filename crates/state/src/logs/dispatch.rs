@@ -113,6 +113,7 @@ impl Logs<'_> {
             self.suspects_review(key)?,
             self.declined_review(key)?,
             self.results_expiry(key)?,
+            self.cancelled_expiry(key)?,
         ]
         .into_iter()
         .flatten()
@@ -156,6 +157,7 @@ impl Logs<'_> {
             if let Some(key) = self.catalog.owner_of(LogId(log)) {
                 self.catalog.queue_mut(key)?.review_at = None;
                 self.expire_results(key)?;
+                self.expire_cancelled(key)?;
                 self.dead_letter_declined(key, emit)?;
                 self.review_later(key);
             }

@@ -4,13 +4,13 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
-use restante_proto::limits::LEASE_TICK_MS;
-use restante_proto::queue::{LeaseStatus, Nack, Tags};
-use restante_proto::{Id, Offset, Tag, Time};
+use restante_proto::limits::{DISCONNECTED_LEASE_MS, LEASE_TICK_MS};
+use restante_proto::queue::{LeaseStatus, Nack};
+use restante_proto::{Id, Offset, Time};
 
 use super::work::{EndingLease, Logs};
 use crate::catalog::changes::DirtyKey;
-use crate::catalog::queuing::consumers::{Lease, Life, Taken};
+use crate::catalog::queuing::consumers::{Lease, Life, Stop, Taken, tags_of};
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
@@ -21,6 +21,17 @@ use crate::index::store::inconsistent;
 
 /// The error that is recorded for the started messages of a consumer that ends without closing.
 const CONSUMER_DIED: &str = "the consumer died or lost its connection";
+
+/// The nack that a stopped job gets when its lease ends, unless it is cancelled.
+fn nack_after(stop: Stop) -> Option<Nack> {
+    let failure = |error: &str| Some(Nack::Retry { delay_ms: None, error: Some(error.to_owned()) });
+    match stop {
+        Stop::Cancel => None,
+        Stop::Requeue => Some(Nack::Release),
+        Stop::Timeout => failure("the job timed out"),
+        Stop::Disconnect => failure("an operator disconnected the consumer"),
+    }
+}
 
 /// Maximum number of old consumers that are forgotten whenever one ends.
 const FORGOTTEN_AT_ONCE_MAX: usize = 16;
@@ -44,6 +55,8 @@ pub(crate) enum Ending<'a> {
     /// The consumer has not shown the messages to its application. They get this status.
     Unseen(LeaseStatus),
     Cancel,
+    /// The consumer was told to stop the job, which now gets this nack.
+    Stopped(&'a Nack),
 }
 
 impl<'a> Ending<'a> {
@@ -51,7 +64,7 @@ impl<'a> Ending<'a> {
     fn failure(self) -> Option<&'a str> {
         match self {
             Self::Crash { error, .. } => Some(error),
-            Self::Nack(nack) | Self::Lapse(nack)
+            Self::Nack(nack) | Self::Lapse(nack) | Self::Stopped(nack)
                 if matches!(nack, Nack::Retry { .. } | Nack::RetryUpTo { .. } | Nack::DeadLetter { .. }) =>
             {
                 Some(nack.error().unwrap_or_default())
@@ -59,10 +72,6 @@ impl<'a> Ending<'a> {
             _ => None,
         }
     }
-}
-
-pub(crate) fn tags_of(range: &Range<u64>) -> Tags {
-    Tags { first: Tag(range.start), last: Tag(range.end - 1) }
 }
 
 impl Logs<'_> {
@@ -77,10 +86,13 @@ impl Logs<'_> {
             consumer.check_at = None;
             consumer.is_isolating = false;
             consumer.has_shared_lapse = false;
-            if consumer.life == Life::Running && !consumer.attachment.is_pushed {
+            if consumer.life == Life::Running && (!consumer.attachment.is_pushed || consumer.is_disconnected) {
                 consumer.life = Life::Ended { at: self.catalog.time };
             }
+        } else if let Some((_, at)) = { self.timeouts(consumer).next() } {
+            consumer.check_at = Some(consumer.check_at.map_or(at, |check_at| check_at.min(at)));
         }
+        consumer.watch_leases(self.catalog.time);
         consumer.limit_endings();
         let has_ended = consumer.has_ended();
         // A consumer that leaves may be the one that a queue's suspects were waiting for.
@@ -160,6 +172,8 @@ impl Logs<'_> {
             deadline: Time(self.catalog.time.0.saturating_add(lease_ms)),
             is_cancelled: false,
             granted_at: rules.describes_jobs().then_some(now),
+            stop: None,
+            timed_from: None,
         };
         consumer.set_lease(tags.clone(), lease);
         if consumer.held == 0 {
@@ -195,7 +209,12 @@ impl Logs<'_> {
             let Some((ended, lease)) = consumer.leases_in(tags.clone()).next() else { break };
             let mut offsets = lease.offsets(&ended);
             let count = ended.end - ended.start;
-            let ending = if lease.is_cancelled { Ending::Cancel } else { ending };
+            let stop = lease.pending_stop().map(nack_after);
+            let ending = match &stop {
+                None => ending,
+                Some(None) => Ending::Cancel,
+                Some(Some(nack)) => Ending::Stopped(nack),
+            };
             tags.start = ended.end;
             consumer.leases.remove(ended.clone());
             consumer.held = consumer.held.saturating_sub(count);
@@ -246,7 +265,12 @@ impl Logs<'_> {
                     Ending::Cancel => (ReleaseReason::Cancelled, LeaseStatus::Cancelled),
                     _ => (ReleaseReason::Acked, LeaseStatus::Acked),
                 };
-                let removed = self.remove_first(key, first, last, Some(reason))?;
+                // Each cancelled job is kept in a row of its own.
+                let is_kept = reason == ReleaseReason::Cancelled && self.catalog.rules().keeps_cancelled_jobs();
+                if is_kept {
+                    self.keep_queued(key, first)?;
+                }
+                let removed = self.remove_first(key, first, if is_kept { first } else { last }, Some(reason))?;
                 let removed = removed.filter(|removed| removed.first == first).ok_or_else(missing)?;
                 if let Ending::Complete(result) = ending {
                     self.store_result(key, removed.span.first_message(), result)?;
@@ -258,6 +282,7 @@ impl Logs<'_> {
             }
             Ending::Nack(nack) => Ok((1, self.nack(key, first, nack, emit)?)),
             Ending::Lapse(nack) => self.nack(key, first, nack, emit).map(|_| (1, LeaseStatus::Expired)),
+            Ending::Stopped(nack) => self.nack(key, first, nack, emit).map(|_| (1, LeaseStatus::Cancelled)),
             Ending::Unseen(status) => {
                 let found = self.catalog.destinations.get(key).inbox.log.first(&self.index.spans, first, last)?;
                 let found = found.filter(|found| found.first == first).ok_or_else(missing)?;
@@ -318,16 +343,20 @@ impl Logs<'_> {
                 queue.refunds = Default::default();
                 self.review_later(key);
             }
-            let is_idle = self
-                .catalog
-                .consumers
-                .get(id)
-                .is_none_or(|it| it.bound.is_some() || (it.held == 0 && it.life == Life::Running));
+            // A bound consumer has something to check only if a lease is stopping.
+            let is_idle = self.catalog.consumers.get(id).is_none_or(|it| match it.bound {
+                Some(_) => it.check_at.is_none(),
+                None => it.held == 0 && it.life == Life::Running,
+            });
             let Some(mut taken) = (!is_idle).then(|| self.catalog.consumers.take(id)).flatten() else { continue };
             let consumer = &mut taken.consumer;
+            let has_timeout = self.catalog.job_timeout_ms(consumer).is_some();
             consumer.check_at = None;
             for (tags, lease) in std::mem::take(&mut consumer.leases) {
-                consumer.set_lease(tags, Lease { deadline: extend(lease.deadline), ..lease });
+                // A job could not be acked during the outage, so that time does not count against its timeout either.
+                let shifted = lease.timed_from().filter(|_| has_timeout).map(|from| Time(from.0 + (now.0 - since.0)));
+                let timed_from = shifted.or(lease.timed_from);
+                consumer.set_lease(tags, Lease { deadline: extend(lease.deadline), timed_from, ..lease });
             }
             if let Life::Lost { until, since: lost_at, .. } = &mut consumer.life {
                 let extension = extend(*until).0 - until.0;
@@ -339,7 +368,8 @@ impl Logs<'_> {
         Ok(())
     }
 
-    /// Ends the leases that have reached their deadline, and the consumers whose grace period is over.
+    /// Ends the leases that have reached their deadline and the consumers whose grace period is over, and stops the jobs that have
+    /// timed out.
     pub(crate) fn expire_leases(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
         while self.budget.allows(Task::CheckLeases)
             && let Some((_, id)) = self.catalog.consumers.next_due().filter(|(due, _)| *due <= self.catalog.time)
@@ -357,13 +387,35 @@ impl Logs<'_> {
                 emit(Effect::LeasesExpired { consumer, tags: tags_of(&tags), cancelled: false });
                 self.lapse(&mut taken, tags, ("the lease expired", held), emit)?;
             }
-            taken.consumer.check_at = taken.consumer.leases.iter().map(|(_, lease)| lease.deadline).min();
+            self.stop_timed_out(&mut taken, emit);
+            let deadlines = taken.consumer.leases.iter().map(|(_, lease)| lease.deadline);
+            taken.consumer.check_at = deadlines.filter(|deadline| *deadline < Time(u64::MAX)).min();
             self.put_consumer(taken);
         }
         if let Some((due, id)) = self.catalog.consumers.next_due().filter(|(due, _)| *due <= self.catalog.time) {
             self.report_stop(Work::Leases, 0, (due.0.into(), id.0, 0));
         }
         Ok(())
+    }
+
+    /// Disconnects a consumer of the queue at `key` that has not ended, and stops all of its jobs. Returns their number.
+    pub(crate) fn disconnect_consumer(&mut self, key: u32, id: Id, emit: EffectSink<'_>) -> io::Result<u64> {
+        let mut taken = self.take_consumer(id)?;
+        if self.catalog.starts_once(key) {
+            let started = 0..taken.consumer.started.saturating_add(1);
+            self.stop_remaining(&mut taken, started, Stop::Disconnect, emit);
+        }
+        self.stop_remaining(&mut taken, 0..u64::MAX, Stop::Requeue, emit);
+        let latest = Time(self.catalog.time.0.saturating_add(DISCONNECTED_LEASE_MS));
+        for (tags, lease) in Vec::from_iter(taken.consumer.leases_in(0..u64::MAX)) {
+            taken.consumer.set_lease(tags, Lease { deadline: lease.deadline.min(latest), ..lease });
+        }
+        let life = taken.consumer.life.clone();
+        self.catalog.unlink(&mut taken, life, emit);
+        taken.consumer.is_disconnected = true;
+        let held = taken.consumer.held;
+        self.put_consumer(taken);
+        Ok(held)
     }
 
     /// Ends a running consumer as if it had died.

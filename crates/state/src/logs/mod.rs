@@ -6,6 +6,7 @@
 mod annotations;
 pub(crate) mod append;
 mod attempts;
+mod cancelled;
 mod connections;
 mod continuations;
 mod declined;
@@ -21,6 +22,7 @@ mod letters;
 mod nodes;
 mod overflow;
 mod parked;
+mod pauses;
 mod ready;
 mod receipts;
 mod regrouping;
@@ -33,10 +35,12 @@ mod review;
 mod schedule;
 mod settings;
 mod slots;
+mod stops;
 mod suspects;
 mod tiers;
 mod timers;
 pub(crate) mod unique;
+mod unstored;
 mod withheld;
 pub(crate) mod work;
 

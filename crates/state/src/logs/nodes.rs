@@ -11,7 +11,7 @@ use super::work::Logs;
 use crate::catalog::queuing::jobs::{FoundJob, Place};
 use crate::entry::budget::Task;
 use crate::entry::work::RESULT_BYTES_PER_ROW;
-use crate::index::log::LogId;
+use crate::index::log::{Located, LogId};
 use crate::index::relations::{JobKey, KeptResult, Node};
 use crate::index::store::inconsistent;
 
@@ -45,6 +45,7 @@ impl Logs<'_> {
     fn node_for(&mut self, found: FoundJob) -> io::Result<(Node, Option<Bytes>)> {
         let (ended, task) = match &found.place {
             Place::Ended(job) => (true, job.details.as_ref().and_then(|details| details.summary.task.clone())),
+            Place::Cancelled(job) => (true, self.index.task_of(&Located::new(0, job.span))?),
             Place::DeadLetter(_, message) => (true, self.index.task_of(message)?),
             Place::Queued(message) | Place::Scheduled(message) => (false, self.index.task_of(message)?),
         };

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | ready | the ready set of its lane |
 //! | leased | one of the consumers |
-//! | blocked | its annotation, which links it to an earlier message with the same key, or has it wait for a slot |
+//! | blocked | its annotation, which links it to an earlier message with the same key, has it wait for a slot, or pauses it |
 //! | retrying | its annotation, and a timer |
 //!
 //! Nothing but the end of its lease removes a leased message. Otherwise the next message with its key could start while
@@ -21,7 +21,7 @@ use restante_proto::limits::PRIORITY_MAX;
 use super::work::Logs;
 use crate::catalog::destination::{DeclinedLane, Destination, Groups};
 use crate::catalog::queuing::queues::not_a_queue;
-use crate::index::annotations::Annotation;
+use crate::index::annotations::{Annotation, Slot};
 use crate::index::log::Located;
 use crate::index::ready::{GROUP_MAX, Lane, ReadyRange, ReadySet};
 use crate::index::store::inconsistent;
@@ -121,11 +121,13 @@ impl Logs<'_> {
     /// Lets a queue lease messages that are in no other state.
     pub(super) fn make_ready(&mut self, key: u32, priority: u8, mut offsets: Range<u64>) -> io::Result<()> {
         while !offsets.is_empty() {
-            if !self.take_slot(key, priority, offsets.start)? {
+            if self.block_if_paused(key, offsets.start)? || !self.take_slot(key, priority, offsets.start)? {
                 offsets.start += 1;
                 continue;
             }
-            let (lane, part) = self.lane_of(key, priority, offsets.clone())?;
+            // While something is paused, each job must be examined.
+            let end = if self.catalog.queue(key)?.pauses.is_empty() { offsets.end } else { offsets.start + 1 };
+            let (lane, part) = self.lane_of(key, priority, offsets.start..end)?;
             offsets.start = part.end;
             self.count_ready_bytes(key, part.clone(), 1)?;
             if let Lane::Group(..) | Lane::Declined(_) = lane {
@@ -144,6 +146,19 @@ impl Logs<'_> {
         }
         self.review_later(key);
         Ok(())
+    }
+
+    /// Blocks a job that is about to be ready, if it is paused. Returns whether it did.
+    fn block_if_paused(&mut self, key: u32, offset: u64) -> io::Result<bool> {
+        if !self.is_job_paused(key, offset)? {
+            return Ok(false);
+        }
+        let Annotation { group, slot, .. } = *self.annotate(key, offset)?;
+        self.set_slot(key, offset, Slot::Paused)?;
+        if slot == Slot::Held {
+            self.pass_slot(key, group)?;
+        }
+        Ok(true)
     }
 
     /// Makes the next job of a group ready if there is a slot for it, and returns whether it did.

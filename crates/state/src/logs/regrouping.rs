@@ -1,4 +1,4 @@
-//! Applies a changed concurrency limit of groups to the jobs that a queue already has.
+//! Applies a changed concurrency limit of groups, and changed pauses of tasks and groups, to the jobs that a queue already has.
 
 use std::io;
 
@@ -14,11 +14,21 @@ impl Logs<'_> {
     pub(super) fn apply_group_limit(&mut self, key: u32, old: Option<u64>) -> io::Result<()> {
         let queue = self.catalog.queue_mut(key)?;
         let was_blocking = matches!(queue.jobs.regrouping, Some(Regrouping::Block(..)));
+        if was_blocking && queue.has_pauses() && queue.settings.group_concurrency_limit != old {
+            return self.apply_pauses(key);
+        }
         queue.jobs.regrouping = Some(match queue.settings.group_concurrency_limit {
             new if new == old => return Ok(()),
             Some(new) if was_blocking || old.is_none_or(|old| new < old) => Regrouping::Block(0, queue.last_with_lane),
             _ => Regrouping::Admit(0),
         });
+        self.regroup(key)
+    }
+
+    /// Starts to apply the current pauses. The pass applies the current limit too, so it can replace an unfinished one.
+    pub(crate) fn apply_pauses(&mut self, key: u32) -> io::Result<()> {
+        let end = self.catalog.destinations.get(key).inbox.end();
+        self.catalog.queue_mut(key)?.jobs.regrouping = Some(Regrouping::Block(0, end));
         self.regroup(key)
     }
 
@@ -52,16 +62,32 @@ impl Logs<'_> {
         Ok(())
     }
 
-    /// Gives a leased job of a group a slot, and has a ready one wait for a slot.
+    /// Pauses or resumes a job that is not leased. If groups are limited, it also gives a leased job of a group a slot, and has a
+    /// ready one wait for a slot.
     fn block(&mut self, key: u32, job: &Located) -> io::Result<()> {
-        let annotation = self.catalog.destinations.get(key).annotation(self.index, job.first)?;
-        if annotation.is_none_or(|it| it.group == 0 || it.is_blocked() || it.retry_at.is_some()) {
+        let offset = job.first;
+        let annotation = self.catalog.destinations.get(key).annotation(self.index, offset)?.unwrap_or_default();
+        if annotation.link.is_some_and(|link| link.previous != 0) || annotation.retry_at.is_some() {
             return Ok(());
         }
-        if self.catalog.queue(key)?.leased.contains(&job.first) {
-            return self.set_slot(key, job.first, Slot::Held);
+        let slot = annotation.slot;
+        let queue = self.catalog.queue(key)?;
+        let is_limited = annotation.group != 0 && queue.settings.group_concurrency_limit.is_some();
+        if queue.leased.contains(&offset) {
+            return if is_limited { self.set_slot(key, offset, Slot::Held) } else { Ok(()) };
         }
+        let priority = self.index.run_of(job)?.priority();
+        let new_slot = match (self.is_job_paused(key, offset)?, slot) {
+            (true, _) => Slot::Paused,
+            (false, Slot::Paused) => {
+                self.set_slot(key, offset, Slot::Unused)?;
+                return self.make_ready(key, priority, job.offsets());
+            }
+            (false, Slot::Unused | Slot::Held) if is_limited => Slot::Awaited(priority),
+            (false, _) => return Ok(()),
+        };
         self.unready(key, job.clone())?;
-        self.set_slot(key, job.first, Slot::Awaited(self.index.run_of(job)?.priority()))
+        self.annotate(key, offset)?;
+        self.set_slot(key, offset, new_slot)
     }
 }

@@ -100,6 +100,10 @@ impl Logs<'_> {
             let stats = self.task_stats(key, &task)?;
             stats.dead_lettered = stats.dead_lettered.saturating_add(1);
         }
+        let queue = self.catalog.destinations.get(key);
+        if queue.dead_letter_exchange().is_none() {
+            self.count_unroutable(queue.namespace, 1);
+        }
         self.hold_letters(key, job, reason)?;
         self.remove_first(key, job.first, job.first, Some(ReleaseReason::DeadLettered))?;
         // It may get any number of copies, so its dependents cannot wait for one to be redriven.
@@ -194,6 +198,7 @@ impl Logs<'_> {
         let log = queue.log_id();
         let namespace = queue.namespace;
         if queue.dead_letter_exchange().is_none() {
+            self.count_unroutable(namespace, 1);
             return self.release_letter(log, number).map(|()| true);
         }
         let letter = self.index.jobs.letters.get([log.0, number])?;
@@ -210,6 +215,7 @@ impl Logs<'_> {
         let route = Rerouted::clone(route);
 
         let Some(found) = router::for_dead_letter(self.catalog, namespace, &route, (sender, &head)) else {
+            self.count_unroutable(namespace, 1);
             return self.release_letter(log, number).map(|()| true);
         };
         self.budget.spend_units(turn, found.units + found.targets.len() as u64);
@@ -229,6 +235,10 @@ impl Logs<'_> {
         let Some(Plan { delivered, parked, missed }) = plan else { return Ok(false) };
 
         self.catalog.count_routed(namespace, &route.exchange, 1, found.is_unroutable());
+        // This includes a dead letter whose only targets would close a cycle.
+        if delivered.is_empty() && parked.is_empty() && missed.skipped.is_empty() && found.omitted == 0 {
+            self.count_unroutable(namespace, 1);
+        }
         self.index.add_copies(letter.span, (delivered.len() + parked.len()) as u32)?;
         self.release_letter(log, number)?;
         self.count_skipped(&Route { omitted: found.omitted, ..missed }, 1, emit);

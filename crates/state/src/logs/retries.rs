@@ -43,6 +43,9 @@ impl Logs<'_> {
                 let annotation = self.annotate(key, offset)?;
                 annotation.declined.take_if(|_| delay_ms.is_some());
                 annotation.backoff_from = None;
+                if delay_ms.is_none() {
+                    self.note_failure(key, offset)?;
+                }
                 return self.give_back(key, found, delay_ms.unwrap_or(0), emit).map(|()| LeaseStatus::Released);
             }
             Nack::Decline { .. } if self.catalog.destinations.get(key).role != Role::Queue => {
@@ -60,6 +63,7 @@ impl Logs<'_> {
             }
             Nack::DeadLetter { reason } if self.catalog.destinations.get(key).routes_dead_letters() => {
                 self.count_failure(key, offset, Some(reason), true)?;
+                self.note_failure(key, offset)?;
                 return self
                     .fail_by_routing(key, &found, DeathReason::Rejected, emit)
                     .map(|()| LeaseStatus::DeadLettered);
@@ -175,6 +179,7 @@ impl Logs<'_> {
         delay_ms: Option<u64>,
         emit: EffectSink<'_>,
     ) -> io::Result<LeaseStatus> {
+        self.note_failure(key, found.first)?;
         if is_last && self.can_dead_letter(key, self.index.bytes_of(&found)?) {
             return self.dead_letter(key, found, emit).map(|()| LeaseStatus::DeadLettered);
         }
@@ -484,6 +489,7 @@ impl Logs<'_> {
         let first = destination.inbox.log.first(&self.index.spans, 0, seen)?;
         let Some(first) = first.filter(|_| destination.role == Role::Client).map(Located::head) else { return Ok(()) };
         let attempts = self.count_failure(key, first.first, Some("the consumer ended without an ack"), true)?;
+        self.note_failure(key, first.first)?;
         if self.catalog.destinations.get(key).retry_policy().is_exhausted(attempts)
             && self.can_dead_letter(key, self.index.bytes_of(&first)?)
         {
@@ -516,6 +522,11 @@ impl Logs<'_> {
 
     fn end_backoff(&mut self, key: u32, offset: u64, priority: u8, emit: EffectSink<'_>) -> io::Result<()> {
         self.annotate(key, offset)?.retry_at = None;
+        let destination = self.catalog.destinations.get_mut(key);
+        if destination.queue().is_some() && destination.ready() == 0 {
+            // No consumer could have taken the message until now, so its backoff is no standstill.
+            destination.observed.progress_at = self.catalog.time;
+        }
         let details = self.catalog.destination_mut(key).details_mut();
         details.retrying = details.retrying.saturating_sub(1);
         if self.is_used_up(key, offset)? && !self.awaits_purge(key, offset) {

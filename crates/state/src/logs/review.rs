@@ -34,6 +34,7 @@ impl Logs<'_> {
             self.enforce_limits(key, emit)?;
             if self.catalog.destinations.get(key).role == Role::Queue {
                 self.expire_results(key)?;
+                self.expire_cancelled(key)?;
                 self.regroup(key)?;
                 self.dispatch(key, emit)?;
             }
@@ -73,6 +74,9 @@ impl Logs<'_> {
         let in_flight = destination.queue().map_or(0, |queue| queue.in_flight);
         let messages = destination.messages().saturating_sub(in_flight);
         destination.details_mut().purge = Some((0, destination.inbox.end()));
+        if let Some(queue) = &mut destination.details_mut().queue {
+            queue.cancelled.purged_up_to = queue.cancelled.last_number;
+        }
         self.enforce_limits(key, emit)?;
         self.review_later(key);
         Ok(Outcome::Removed { messages, more: false, as_of: None })

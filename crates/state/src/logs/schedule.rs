@@ -101,15 +101,7 @@ impl Logs<'_> {
 
     /// Whether a delayed copy would be neither cancelled nor suspended if it were due now.
     pub(crate) fn will_deliver(&self, row: [u64; 2]) -> io::Result<bool> {
-        self.scheduled_copy(row)?.map_or(Ok(false), |it| Ok(!self.is_cancelled(&it) && self.is_permitted(&it)?))
-    }
-
-    pub(super) fn scheduled_copy(&self, row: [u64; 2]) -> io::Result<Option<Delayed>> {
-        let Some(due) = self.index.due.get(row)? else { return Ok(None) };
-        match self.index.timers.get(delay_key(row, *due))?.as_deref() {
-            Some(Timer::Delay(delayed)) => Ok(Some(delayed.clone())),
-            _ => Err(inconsistent("a scheduled message has no timer")),
-        }
+        self.index.scheduled_copy(row)?.map_or(Ok(false), |it| Ok(!self.is_cancelled(&it) && self.is_permitted(&it)?))
     }
 
     /// Whether the message was deleted with the other objects of its account.

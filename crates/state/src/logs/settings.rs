@@ -35,6 +35,7 @@ pub(super) fn work_of(sweep: &Sweep) -> Work {
         Sweep::RetryNow { .. } => Work::RetryNow,
         Sweep::DeletedLetters { .. } => Work::DeletedLetters,
         Sweep::DeletedParkedLetters => Work::DeletedParkedLetters,
+        Sweep::DeletedCancelledJobs => Work::CancelledJobs,
         Sweep::DeletedKeys { .. } | Sweep::DeletedResults { .. } | Sweep::EndedFilters => Work::Cleanup,
     }
 }
@@ -90,6 +91,18 @@ impl Logs<'_> {
         }
         self.expire_results(key)?;
         self.apply_group_limit(key, old.group_concurrency_limit)?;
+        let queue = self.catalog.queue(key)?;
+        let has_new_timeout = queue.settings.job_timeout_ms != old.job_timeout_ms;
+        if queue.has_pauses() && queue.settings.default_task != old.default_task {
+            self.apply_pauses(key)?;
+        }
+        if has_new_timeout {
+            // Putting a consumer back schedules the check of its next timeout.
+            for id in Vec::from_iter(self.catalog.consumers.of_queue(log, Id(0))) {
+                let taken = self.take_consumer(id)?;
+                self.put_consumer(taken);
+            }
+        }
         if grace_ms != old.grace_ms {
             for id in Vec::from_iter(self.catalog.consumers.of_queue(log, Id(0))) {
                 if let Some(&Life::Lost { since, max_ms, .. }) = self.catalog.consumers.get(id).map(|it| &it.life)
@@ -124,6 +137,7 @@ impl Logs<'_> {
             (Sweep::EndedFilters, _) => self.sweep_ended_filters(log),
             (Sweep::DeletedLetters { numbers }, _) => self.sweep_deleted_letters(log, numbers)?,
             (Sweep::DeletedParkedLetters, _) => self.sweep_deleted_parked(log)?,
+            (Sweep::DeletedCancelledJobs, _) => self.sweep_deleted_cancelled(log)?,
             (_, None) => None,
             (Sweep::RetryNow { offsets }, Some(key)) => self.sweep_retry_now(key, offsets, emit)?,
             (Sweep::InboxSize, Some(key)) => (!self.shrink_inbox(key, emit)?).then_some(Sweep::InboxSize),
@@ -136,7 +150,7 @@ impl Logs<'_> {
         if let Some(rest) = rest {
             let position = match &rest {
                 // These have reported where they stopped.
-                Sweep::Quotas { .. } | Sweep::InboxSize | Sweep::DeletedParkedLetters => None,
+                Sweep::Quotas { .. } | Sweep::InboxSize | Sweep::DeletedParkedLetters | Sweep::DeletedCancelledJobs => None,
                 Sweep::RetentionTime { from } | Sweep::Retries { from } => Some((0, *from, 0)),
                 Sweep::DeletedLetters { numbers } => Some((0, numbers.start, 0)),
                 Sweep::RetryNow { offsets } => Some((0, offsets.start, offsets.end)),
@@ -291,7 +305,24 @@ impl Logs<'_> {
             }
             if let Some(parked) = self.index.jobs.parked.remove(row)? {
                 self.index.release(parked.letter.span, None)?;
+                self.count_deleted_letter();
             }
+        }
+        Ok(None)
+    }
+
+    /// Discards the cancelled jobs that a queue has kept, once it is deleted.
+    pub(crate) fn discard_all_cancelled(&mut self, log: LogId, emit: EffectSink<'_>) -> io::Result<()> {
+        self.sweep(log, Sweep::DeletedCancelledJobs, emit)
+    }
+
+    fn sweep_deleted_cancelled(&mut self, log: LogId) -> io::Result<Option<Sweep>> {
+        while let Some((number, id, _)) = self.index.jobs.oldest_cancelled(log)? {
+            if !self.take_sweep_budget() {
+                self.report_stop(Work::CancelledJobs, log.0, (0, number, 0));
+                return Ok(Some(Sweep::DeletedCancelledJobs));
+            }
+            self.discard_cancelled(log, id)?;
         }
         Ok(None)
     }
@@ -302,6 +333,7 @@ impl Logs<'_> {
                 return Ok(Some(Sweep::DeletedLetters { numbers: number..numbers.end }));
             }
             self.release_letter(log, number)?;
+            self.count_deleted_letter();
         }
         Ok(None)
     }

@@ -6,7 +6,7 @@
 use std::io;
 
 use super::work::Logs;
-use crate::catalog::destination::Regrouping;
+use crate::catalog::destination::{Queue, Regrouping};
 use crate::index::annotations::Slot;
 use crate::index::jobs::{SlotWaiter, slot_waiter_key};
 use crate::index::store::inconsistent;
@@ -50,7 +50,7 @@ impl Logs<'_> {
         }
     }
 
-    /// Changes the slot of a job that has a group.
+    /// Changes the slot of a job that has an annotation. Only [`Slot::Paused`] needs no group.
     pub(super) fn set_slot(&mut self, key: u32, offset: u64, slot: Slot) -> io::Result<()> {
         let log = self.catalog.destinations.get(key).log_id();
         let annotation = self.index.annotations.get_mut([log.0, offset])?;
@@ -63,10 +63,12 @@ impl Logs<'_> {
             Slot::Awaited(priority) => {
                 self.index.jobs.slot_waiters.insert(slot_waiter_key(log, group, priority, offset), SlotWaiter)
             }
-            Slot::Unused => {}
+            Slot::Unused | Slot::Paused => {}
         }
-        let blocked = &mut self.catalog.queue_mut(key)?.blocked;
-        *blocked = blocked.saturating_add(slot.is_awaited().into()).saturating_sub(before.is_awaited().into());
+        let Queue { blocked, paused_jobs, .. } = self.catalog.queue_mut(key)?;
+        *blocked = blocked.saturating_add(slot.blocks().into()).saturating_sub(before.blocks().into());
+        *paused_jobs =
+            paused_jobs.saturating_add((slot == Slot::Paused).into()).saturating_sub((before == Slot::Paused).into());
         Ok(())
     }
 }

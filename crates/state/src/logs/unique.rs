@@ -121,7 +121,7 @@ impl Logs<'_> {
     /// cancels it.
     fn end_wait_for_turn(&mut self, job: JobKey) -> io::Result<()> {
         if self.catalog.owner_of(LogId(job[0])).is_some()
-            && self.scheduled_copy(job)?.is_some_and(|it| it.is_waiting && !self.is_cancelled(&it))
+            && self.index.scheduled_copy(job)?.is_some_and(|it| it.is_waiting && !self.is_cancelled(&it))
             && let Some(delayed) = self.unschedule(job)?
         {
             self.reschedule(Deadline::elapsed(self.catalog.time), Delayed { is_waiting: false, ..delayed })?;
@@ -165,10 +165,11 @@ impl Logs<'_> {
         })
     }
 
-    /// Frees the key of a job that is no longer active. Its node remembers the key for as long as a redrive could bring it back.
+    /// Frees the key of a job that is no longer active. Its node remembers the key for as long as a redrive or a retry could bring it back.
     pub(super) fn update_key(&mut self, job: JobKey) -> io::Result<()> {
         let node = self.index.jobs.node(job)?;
         let may_return = match node.exclusion {
+            Some(_) if self.is_kept(job)? => true,
             Some(Exclusion::UntilEnded) => node.verdict() == Verdict::Retryable,
             Some(Exclusion::Debounced) => node.is_dead_letter,
             None => false,
@@ -180,7 +181,11 @@ impl Logs<'_> {
         let Node { unique: Some(unique), exclusion, .. } = self.index.jobs.node(job)? else { return Ok(()) };
         self.leave_line(job)?;
         let row = chain_key(LogId(log), unique);
-        if !(may_return && exclusion == Some(Exclusion::Debounced))
+        // A cancelled job leaves the key to the jobs that are still in its line, so that a later send can replace the newest.
+        let stays_last = may_return
+            && exclusion == Some(Exclusion::Debounced)
+            && !(self.is_kept(job)? && self.first_in_line(log, unique)?.is_some());
+        if !stays_last
             && let Some(last) = self.index.jobs.unique.get(row)?.map(|last| *last).filter(|last| last.id.0 == id)
         {
             match self.last_in_line(log, unique)? {

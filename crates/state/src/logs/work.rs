@@ -18,6 +18,8 @@ use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
 use crate::entry::work::{Position, Work, WorkBudget, WorkReport};
 use crate::index::Index;
+use crate::index::annotations::Annotation;
+use crate::index::store::inconsistent;
 use crate::index::delays::scheduled_log;
 use crate::index::inline::Inline;
 use crate::index::log::{CopyKind, Located, LogId, Span};
@@ -197,6 +199,10 @@ impl<'a> Logs<'a> {
         let destination = self.catalog.destinations.get_mut(key);
         self.catalog.activity.count(destination, Event::Received, count);
         destination.meter.receive(self.catalog.time, count);
+        // Messages that no consumer could have taken have not waited for one.
+        if destination.queue().map_or(destination.inbox.backlog(), |queue| destination.ready() + queue.in_flight) == 0 {
+            destination.observed.progress_at = self.catalog.time;
+        }
         if destination.role.is_counted() {
             let totals = &mut self.index.counts.counters;
             totals.received = totals.received.wrapping_add(count);
@@ -208,9 +214,56 @@ impl<'a> Logs<'a> {
         let destination = self.catalog.destinations.get_mut(key);
         self.catalog.activity.count(destination, Event::Ended(reason), count);
         destination.meter.end(self.catalog.time, reason, count);
+        match reason {
+            ReleaseReason::Acked | ReleaseReason::Redriven | ReleaseReason::Purged => {
+                destination.observed.note_progress(self.catalog.time)
+            }
+            // A dead letter that an exchange routes can come back, so it may be just another redelivery.
+            ReleaseReason::DeadLettered if destination.dead_letter_exchange().is_none() => {
+                destination.observed.note_progress(self.catalog.time)
+            }
+            ReleaseReason::Expired | ReleaseReason::Dropped if destination.role == Role::Queue => {
+                destination.observed.note_loss(count, self.catalog.time)
+            }
+            _ => {}
+        }
         if destination.role.is_counted() {
             reason.add_to(&mut self.index.counts.counters, count);
         }
+    }
+
+    /// Notes for monitoring that the message at `offset` has come back from a consumer without an ack.
+    pub(super) fn note_failure(&mut self, key: u32, offset: u64) -> io::Result<()> {
+        let destination = self.catalog.destinations.get_mut(key);
+        let deliveries = destination.history(self.index, offset)?.map_or(0, |history| history.deliveries);
+        destination.observed.note_failure(offset, deliveries, self.catalog.time);
+        Ok(())
+    }
+
+    /// Returns a message's annotation, which is added if it has none.
+    pub(super) fn annotate(&mut self, key: u32, offset: u64) -> io::Result<&mut Annotation> {
+        let log = self.catalog.destinations.get(key).log_id();
+        if self.catalog.destinations.get(key).annotation(self.index, offset)?.is_none() {
+            self.insert_annotation(key, offset, Annotation::default());
+        }
+        let annotation = self.index.annotations.get_mut([log.0, offset])?;
+        let annotation = annotation.ok_or_else(|| inconsistent("an annotation is missing"))?;
+        self.index.changed_text_bytes += annotation.error_bytes();
+        Ok(annotation)
+    }
+
+    pub(super) fn insert_annotation(&mut self, key: u32, offset: u64, annotation: Annotation) {
+        let destination = self.catalog.destination_mut(key);
+        let log = destination.log_id();
+        let annotated = &mut destination.details_mut().annotated;
+        annotated.count = annotated.count.saturating_add(1);
+        annotated.last = annotated.last.max(offset);
+        self.index.annotations.insert([log.0, offset], annotation);
+    }
+
+    /// Whether `job` is cancelled, and its queue keeps it.
+    pub(super) fn is_kept(&self, [log, id]: JobKey) -> io::Result<bool> {
+        Ok(self.catalog.owner_of(LogId(log)).is_some() && self.index.jobs.cancelled_job(LogId(log), Id(id))?.is_some())
     }
 
     /// The key of an account's anonymous sender, which is added if it is missing.

@@ -5,9 +5,11 @@ use std::io;
 use restante_proto::messaging::consumer::ConsumerLabel;
 use restante_proto::monitoring::history::{Interval, Sample, Subject};
 use restante_proto::monitoring::overview::Listing;
+use restante_proto::queue::controls::QueueProblem;
 use restante_proto::routing::{BindingTarget, ConnectionId};
 use restante_proto::security::auth::Actor;
-use restante_proto::{ErrorCode, Id, NamespaceId, Origin, Time};
+use restante_proto::security::permission::Grants;
+use restante_proto::{ErrorCode, Id, Name, NamespaceId, Origin, Time};
 
 use super::state::StateMachine;
 use crate::catalog::accounting::activity::{ClosedIntervals, OpenInterval, SampleKey};
@@ -20,6 +22,7 @@ use crate::catalog::queuing::consumers::QueueConsumer;
 use crate::catalog::security::access::Token;
 use crate::entry::actor::Acting;
 use crate::index::timers::TimerKind;
+use crate::read::is_visible;
 use crate::read::views::Totals;
 
 impl StateMachine {
@@ -84,6 +87,19 @@ impl StateMachine {
         let log = destinations.queue_key(namespace, queue).map(|key| destinations.get(key).log_id());
         let all = log.into_iter().flat_map(|log| consumers.of_queue(log, Id(0))).filter_map(|id| consumers.get(id));
         all.filter(|it| !it.attachment.is_pushed && it.held > 0).map(|it| (&it.label, it.held))
+    }
+
+    /// The name of the queue with this id, if the holder of `grants` may monitor it.
+    pub fn monitored_queue(&self, grants: &Grants, id: Id) -> Option<&Name> {
+        let queue = self.catalog.destinations.find(id).filter(|it| it.role == Role::Queue && is_visible(grants, it))?;
+        Some(&queue.name)
+    }
+
+    /// Whether an operator has muted this problem of a queue, at the time `now`.
+    pub fn is_muted(&self, namespace: NamespaceId, queue: &str, problem: QueueProblem, now: Time) -> bool {
+        let destinations = &self.catalog.destinations;
+        let queue = destinations.queue_key(namespace, queue).and_then(|key| destinations.get(key).queue());
+        queue.is_some_and(|queue| queue.mutes_at(now).any(|mute| mute.problem == problem))
     }
 
     /// Number of schedules in a namespace.

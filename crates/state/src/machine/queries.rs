@@ -28,7 +28,7 @@ use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
 use crate::entry::work::WorkLimits;
 use crate::index::log::LogId;
-use crate::logs::leases::tags_of;
+use crate::catalog::queuing::consumers::tags_of;
 use crate::read::overdue::Overdue;
 use crate::read::scan::{Scan, ScanStep, ScanStop};
 use crate::read::tiers::{TieredPage, TopicStorage};

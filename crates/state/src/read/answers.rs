@@ -64,6 +64,10 @@ impl Reader<'_> {
                     dead_letter_percent: 0,
                     waiting: 0,
                     paused_for_ms: None,
+                    pauses: Vec::new(),
+                    paused_jobs: 0,
+                    mutes: Vec::new(),
+                    cancelled_jobs: 0,
                     results: 0,
                     result_bytes: 0,
                     limited_by: None,
@@ -178,6 +182,8 @@ impl Reader<'_> {
             | Query::Scheduled { .. }
             | Query::Routing(_)
             | Query::Usage(_)
+            | Query::Why(_)
+            | Query::Workers { .. }
             | Query::History { .. }
             | Query::NamespaceStatus
             | Query::Backlog { .. }
@@ -231,7 +237,7 @@ impl Reader<'_> {
     }
 
     /// The age in milliseconds of the first message after the offset `after`.
-    fn age_after(&self, destination: &Destination, after: u64, now: Time) -> io::Result<Option<u64>> {
+    pub(super) fn age_after(&self, destination: &Destination, after: u64, now: Time) -> io::Result<Option<u64>> {
         Ok(destination.first_after(self.index, after)?.map(|first| now.0.saturating_sub(first.entered_at.0)))
     }
 
@@ -252,6 +258,10 @@ impl Reader<'_> {
             dead_letter_percent: self.catalog.dead_letter_percent(destination),
             waiting: queue.jobs.waiting,
             paused_for_ms: queue.paused_for_ms(now),
+            pauses: queue.pauses.clone(),
+            paused_jobs: queue.paused_jobs,
+            mutes: queue.mutes_at(now).collect(),
+            cancelled_jobs: queue.cancelled.jobs,
             results: queue.results.jobs,
             result_bytes: queue.results.bytes,
             limited_by: self.catalog.limited_by(destination),
@@ -266,7 +276,7 @@ impl Reader<'_> {
     }
 
     /// Whether `name` is that of the default dead-letter queue of a queue, which will be created by the first dead letter.
-    fn is_unused_dead_letter_queue(&self, namespace: NamespaceId, name: &str) -> bool {
+    pub(super) fn is_unused_dead_letter_queue(&self, namespace: NamespaceId, name: &str) -> bool {
         let destinations = &self.catalog.destinations;
         let origin = name.strip_suffix(".dlq").and_then(|origin| destinations.queue_key(namespace, origin));
         destinations.queue_key(namespace, name).is_none()

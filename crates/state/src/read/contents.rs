@@ -5,11 +5,13 @@ use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use restante_proto::job::search::{JobDetails, contains_text};
-use restante_proto::request::command::task_and_payload;
+use restante_proto::limits::SHORT_ERROR_BYTES;
+use restante_proto::request::command::{MESSAGE_GROUP, MESSAGE_KEY, header, task_and_payload};
 use restante_proto::{MessageId, Name};
 
 use super::pages::Reader;
-use super::scan::{ScanStop, UnlockedRead};
+use super::scan::{ScanStep, ScanStop, UnlockedRead};
+use crate::entry::work::WorkBudget;
 use crate::index::log::Located;
 use crate::index::runs::{Run, Sizes};
 use crate::index::store::{SharedStore, inconsistent};
@@ -19,6 +21,30 @@ use crate::index::summaries::SUMMARIES_PER_ROW;
 const LOCKED_READ_BYTES_MAX: u64 = 256 << 10;
 /// The bytes of content that count as one unit of work.
 const BYTES_PER_UNIT: u64 = 256;
+
+/// The start of the header `name`, as a job shows it.
+pub(super) fn label_of(content: &[u8], name: &str) -> Option<String> {
+    let value = String::from_utf8_lossy(header(content, name)?);
+    Some(value[..value.floor_char_boundary(SHORT_ERROR_BYTES)].to_owned())
+}
+
+impl Reader<'_> {
+    /// A start of one message's content that includes its headers. A large job has those in a row of their own.
+    pub(super) fn headers_of(&self, message: &Located, step: &mut ScanStep) -> io::Result<Bytes> {
+        if let Some(inline) = &message.inline {
+            return Ok(inline.shared_content());
+        }
+        let id = message.span.run;
+        let run = self.index.runs.get(id)?;
+        let contents = match run.has_head().then(|| self.index.jobs.heads.get([id.0])).transpose()? {
+            Some(head) => head.ok_or_else(|| inconsistent("the headers of a job are missing"))?.0.clone(),
+            None => self.index.contents_reader(id, &run)()?,
+        };
+        step.spend(WorkBudget::ROW + contents.len() as u64 / BYTES_PER_UNIT);
+        let start = run.sizes.sum(0..run.indexes(message.span)?.start) as usize;
+        Ok(contents.slice(start.min(contents.len())..))
+    }
+}
 
 /// The contents of a run, and whether each of its payloads has the searched text.
 struct LoadedRun {
@@ -62,7 +88,7 @@ impl ContentCache {
         self.text.as_ref().is_none_or(|text| contains_text(payload, text))
     }
 
-    /// Adds the time, task and payload of `message` to `details`. Returns whether the payload has the searched text.
+    /// Adds the time, priority, task and payload of `message` to `details`, and its group and key if it `has_labels`. Returns whether the payload has the searched text.
     ///
     /// # Errors
     /// [`ScanStop::Read`] if its run is large. Call again in the next step.
@@ -70,13 +96,15 @@ impl ContentCache {
         &mut self,
         reader: &Reader<'_>,
         message: &Located,
+        has_labels: bool,
         details: &mut JobDetails,
     ) -> Result<bool, ScanStop> {
         let id = message.span.run;
         let run = reader.index.run_of(message)?;
         let position = run.indexes(message.span)?.start;
         details.sent_at = Some(run.timestamp);
-        if self.accepts_summaries && run.has_summaries && message.inline.is_none() {
+        details.priority = Some(run.priority());
+        if self.accepts_summaries && !has_labels && run.has_summaries && message.inline.is_none() {
             let row = reader.index.jobs.summaries.get([id.0, (position / SUMMARIES_PER_ROW) as u64])?;
             let summary = row.and_then(|row| row.get(position % SUMMARIES_PER_ROW));
             let summary = summary.ok_or_else(|| inconsistent("a job has no summary"))?;
@@ -96,6 +124,8 @@ impl ContentCache {
             content.zip(has_text.get(position)).ok_or_else(|| inconsistent("the contents of a run are too short"))?;
         let (task, payload) = task_and_payload(content);
         details.task = task.and_then(|task| Name::new(task).ok());
+        details.group = label_of(content, MESSAGE_GROUP).filter(|_| has_labels);
+        details.key = label_of(content, MESSAGE_KEY).filter(|_| has_labels);
         details.arguments = contents.slice_ref(payload);
         details.payload_bytes = payload.len() as u32;
         Ok(*has_text)

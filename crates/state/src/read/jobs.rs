@@ -1,14 +1,16 @@
 //! Describes jobs, their dependencies and their tasks.
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
-use restante_proto::job::dependencies::{Dependency, JobRef};
+use restante_proto::job::dependencies::{Dependency, JobRef, OnFailure};
 use restante_proto::job::search::{Attempt, JobDetails, start_of};
 use restante_proto::job::statistics::TaskStats;
 use restante_proto::job::{JobInfo, JobState};
 use restante_proto::limits::{
-    CONTINUATIONS_FOLLOWED_MAX, DEPENDENTS_SHOWN_MAX, SHORT_ERROR_BYTES, SHOWN_PAYLOAD_BYTES_MAX,
+    CONTINUATIONS_FOLLOWED_MAX, DEPENDENTS_COUNTED_MAX, DEPENDENTS_SHOWN_MAX, SHORT_ERROR_BYTES, SHOWN_PAYLOAD_BYTES_MAX,
 };
 use restante_proto::request::query::Page;
 use restante_proto::security::permission::{Action, Grants, Kind};
@@ -17,25 +19,26 @@ use restante_proto::{ErrorCode, Id, MessageId, Name, Time};
 use super::contents::ContentCache;
 use super::pages::{Reader, capped};
 use super::scan::{PartialPage, Scan, ScanStop};
-use crate::catalog::destination::Destination;
+use crate::catalog::destination::{Destination, Queue};
 use crate::catalog::queuing::jobs::{FoundJob, Place};
 use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
 use crate::entry::work::WorkBudget;
+use crate::index::annotations::Labels;
 use crate::index::deadline::Deadline;
-use crate::index::log::LogId;
-use crate::index::relations::{Continuation, DependsOn, JobKey, Node};
+use crate::index::log::{Located, LogId};
+use crate::index::relations::{Continuation, DependsOn, JobKey, Node, Phase};
 use crate::index::results::EndedJob;
 
 /// The units that it takes to find a job by its id.
 const LOOKUP_UNITS: u64 = 8 * WorkBudget::ROW;
 
-fn may_use(grants: &Grants, queue: &Destination) -> bool {
+pub(super) fn may_use(grants: &Grants, queue: &Destination) -> bool {
     [Action::Consume, Action::Send].into_iter().any(|action| grants.allows(action, Kind::Queue, &queue.name))
 }
 
 impl Reader<'_> {
-    fn is_own(&self, grants: &Grants, key: u32, job: &FoundJob) -> io::Result<bool> {
+    pub(super) fn is_own(&self, grants: &Grants, key: u32, job: &FoundJob) -> io::Result<bool> {
         let row = [self.catalog.destinations.get(key).log_id().0, job.info.id.0];
         self.index.jobs.is_own(row, job.sender(self.index)?, Principal::of(grants.actor()))
     }
@@ -109,7 +112,13 @@ impl Reader<'_> {
         let (mut details, _) = self.describe_job(key, found, cache)?;
         details.arguments =
             Bytes::copy_from_slice(start_of(&details.arguments, if may_read { SHOWN_PAYLOAD_BYTES_MAX } else { 0 }));
+        if !may_read {
+            details.group = None;
+            details.key = None;
+            details.unique_key = None;
+        }
         let row = [self.catalog.destinations.get(key).log_id().0, job.id.0];
+        details.affected = self.count_affected(grants, row, &details)?;
         let mut from = 0;
         for _ in 0..DEPENDENTS_SHOWN_MAX {
             let Some([log, id]) = self.index.jobs.first_dependent(row, from)? else { break };
@@ -122,6 +131,43 @@ impl Reader<'_> {
         Ok(details)
     }
 
+    /// Counts the jobs that a cancel of `job` would cancel too, or that its retry would bring back.
+    fn count_affected(&self, grants: &Grants, job: JobKey, details: &JobDetails) -> io::Result<u32> {
+        let is_retry = details.retry_until.is_some();
+        if details.info.state.has_ended() && !is_retry {
+            return Ok(0);
+        }
+        let mut pending = vec![job];
+        let mut seen = BTreeSet::new();
+        let mut examined = 0;
+        let mut affected = 0;
+        while let Some(next) = pending.pop() {
+            let mut from = 0;
+            while examined < DEPENDENTS_COUNTED_MAX
+                && let Some(dependent @ [log, id]) = self.index.jobs.first_dependent(next, from)?
+            {
+                examined += 1;
+                from = id.saturating_add(1);
+                let node = self.index.jobs.node(dependent)?;
+                let is_affected = match is_retry {
+                    true => {
+                        node.waiter.is_some_and(|it| it.phase != Phase::Released)
+                            && self.index.jobs.cancelled_job(LogId(log), Id(id))?.is_some_and(|it| it.follows_dependency)
+                    }
+                    false => node.waiting().is_some_and(|it| it.progress.on_failure != OnFailure::Run),
+                };
+                // An acked job passes the verdict of its continuation on to its own dependents.
+                let passes_on = node.continuation.is_some_and(|it| it.job == next);
+                if (is_affected || passes_on) && seen.insert(dependent) {
+                    let queue = self.catalog.owner_of(LogId(log)).map(|key| self.catalog.destinations.get(key));
+                    affected += u32::from(is_affected && queue.is_some_and(|queue| may_use(grants, queue)));
+                    pending.push(dependent);
+                }
+            }
+        }
+        Ok(affected)
+    }
+
     /// Describes a job of the queue at `key`, without its dependents. Also returns whether it has the text that `cache` searches for.
     pub(super) fn describe_job(
         &self,
@@ -130,12 +176,14 @@ impl Reader<'_> {
         cache: &mut ContentCache,
     ) -> Result<(JobDetails, bool), ScanStop> {
         let queue = self.catalog.destinations.get(key);
-        let mut details = JobDetails::new(job.info);
+        let cause = (!job.info.state.has_ended()).then(|| self.catalog.job_cause(self.index, queue, &job));
+        let mut details = JobDetails { cause: cause.transpose()?, ..JobDetails::new(job.info) };
         if self.catalog.queue(key)?.jobs.relation_bytes > 0 {
             let node = self.index.jobs.nodes.get([queue.log_id().0, details.info.id.0])?;
+            details.unique_key = node.as_ref().filter(|node| node.ended.is_none()).and_then(|node| node.unique);
             details.wait = node.and_then(|node| node.waiter).map(|waiter| waiter.progress);
         }
-        let (holder, message) = match job.place {
+        let (annotation, labels, message) = match job.place {
             Place::Ended(ended) => {
                 details.replaced_by = ended.replaced_by;
                 if let Some(kept) = ended.details.map(|kept| *kept) {
@@ -148,14 +196,25 @@ impl Reader<'_> {
                 let has_text = cache.has_text(&details.arguments);
                 return Ok((details, has_text));
             }
-            Place::Queued(message) => (Some(queue), message),
-            Place::DeadLetter(key, message) => (Some(self.catalog.destinations.get(key)), message),
-            Place::Scheduled(message) => (None, message),
+            Place::Queued(message) => (queue.annotation(self.index, message.first)?, None, message),
+            Place::DeadLetter(key, message) => {
+                (self.catalog.destinations.get(key).annotation(self.index, message.first)?, None, message)
+            }
+            Place::Scheduled(message) => {
+                let scheduled = self.index.scheduled_copy([queue.log_id().0, details.info.id.0])?;
+                (None, scheduled.map(|it| it.labels), message)
+            }
+            Place::Cancelled(kept) => {
+                let Queue { settings, cancelled, .. } = self.catalog.queue(key)?;
+                let kept_ms = if kept.number <= cancelled.purged_up_to { 0 } else { settings.effective_cancelled_ttl_ms() };
+                let until = Deadline::elapsed(kept.at.0).plus_ms(kept_ms);
+                details.retry_until = Some(until.to_utc(self.catalog.stamp()));
+                (Some(Cow::Owned(kept.annotation)), Some(kept.labels), Located::new(0, kept.span))
+            }
         };
-        let has_text = cache.describe(self, &message, &mut details)?;
-        if let Some(annotation) = holder.map(|it| it.annotation(self.index, message.first)).transpose()?.flatten() {
-            details.history = annotation.failures.clone();
-        }
+        let labels = labels.or(annotation.as_ref().map(|annotation| annotation.labels())).unwrap_or_default();
+        let has_text = cache.describe(self, &message, labels != Labels::default(), &mut details)?;
+        details.history = annotation.map(|annotation| annotation.failures.clone()).unwrap_or_default();
         details.history.extend(details.info.consumer.and_then(|_| self.running_attempt(queue, message.first)));
         Ok((details, has_text))
     }
@@ -220,7 +279,7 @@ pub(super) fn details<'a>(grants: &'a Grants, job: &'a JobRef) -> Scan<'a, Box<J
     Scan::new(move |reader, step| {
         step.begin_item()?;
         let details = reader.job_details(grants, job, &mut cache)?;
-        step.spend(LOOKUP_UNITS + cache.locked_units + WorkBudget::ROW * details.dependents.len() as u64);
+        step.spend(LOOKUP_UNITS + cache.locked_units + WorkBudget::ROW * (details.dependents.len() as u64 + 2 * u64::from(details.affected)));
         Ok(Box::new(details))
     })
 }

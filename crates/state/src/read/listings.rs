@@ -4,17 +4,18 @@ use std::ops::Bound;
 
 use restante_proto::job::schedule::ScheduleInfo;
 use restante_proto::messaging::sharing::Address;
-use restante_proto::request::query::{Answer, CursorInfo, Page, Query, QueueInfo, Scheduled};
+use restante_proto::monitoring::explanation::WhySubject;
+use restante_proto::request::query::{Answer, ConsumerInfo, CursorInfo, Page, Query, QueueInfo, Scheduled};
 use restante_proto::security::access::{AccessAnswer, AccessQuery};
 use restante_proto::security::permission::{Action, Grants, Kind, Permission};
 use restante_proto::wire::client::{Subscriber, TopicInfo};
-use restante_proto::{ErrorCode, Id, Name, RegistrationId, Time};
+use restante_proto::{ConsumerId, ErrorCode, Id, Name, RegistrationId, Time};
 
 use super::answers::{capped_names, schedule_info};
 use super::pages::{MessagePage, capped, is_visible};
 use super::scan::{PartialPage, Scan, ScanStep, ScanStop};
 use super::views::PendingRun;
-use super::{access, jobs, overview, ownership, routing, search, sessions, subscriptions, usage};
+use super::{access, jobs, overview, ownership, routing, search, sessions, subscriptions, usage, why};
 use crate::catalog::destination::{Destination, Role};
 use crate::catalog::queuing::schedules::StoredSchedule;
 use crate::entry::actor::Principal;
@@ -61,6 +62,10 @@ impl<'a> Scan<'a, (Answer, Vec<PendingRun>)> {
                 jobs::dependencies(grants, job, (*from, *limit, *with_results), max_bytes).map(Answer::Dependencies)
             }
             Query::Routing(query) => routing::answer(grants, query, max_bytes).map(Box::new).map(Answer::Routing),
+            Query::Why(subject) => why::explain(grants, subject, now).map(Answer::Why),
+            Query::Workers { after, limit } => {
+                workers(grants, after, *limit, now).map(|consumers| Answer::Workers { consumers, pollers: Vec::new() })
+            }
             Query::Usage(query) => usage::answer(grants, query).map(Answer::Usage),
             Query::Access(AccessQuery::Objects { user, after, limit }) => {
                 ownership::list(grants, user.as_ref(), after, *limit).map(AccessAnswer::Objects).map(Answer::Access)
@@ -90,7 +95,7 @@ fn queue_read_by(query: &Query) -> Option<&Name> {
         Query::Peek { queue, .. } | Query::Job { queue, .. } => Some(queue),
         Query::Scheduled { to: Some(Address::Queue(queue)), .. } => Some(queue),
         Query::Jobs(search) => Some(&search.queue),
-        Query::JobDetails(job) | Query::Dependencies { job, .. } => Some(&job.queue),
+        Query::JobDetails(job) | Query::Dependencies { job, .. } | Query::Why(WhySubject::Job(job)) => Some(&job.queue),
         _ => None,
     }
 }
@@ -122,6 +127,37 @@ fn queues<'a>(grants: &'a Grants, after: &Option<Name>, limit: u32, now: Time) -
             step.spend(reader.description_units(queue));
             reader.queue_info(queue, now.max(reader.catalog.time)).map(Some)
         })
+    })
+}
+
+fn workers<'a>(
+    grants: &'a Grants,
+    after: &Option<(Name, ConsumerId)>,
+    limit: u32,
+    now: Time,
+) -> Scan<'a, Page<(Name, ConsumerInfo)>> {
+    let mut page = PartialPage::new(after, capped(limit));
+    let mut from = after.clone().map_or(Bound::Unbounded, |(queue, _)| Bound::Included(queue));
+    Scan::new(move |reader, step| {
+        let catalog = reader.catalog;
+        let start = from.clone();
+        for queue in catalog.destinations.range(grants.namespace(), Role::Queue, start.as_ref()) {
+            step.begin_item()?;
+            // The id 0 stands for the start of the queue, and has no base to strip.
+            let last = page.after().filter(|(name, id)| *name == queue.name && *id != Id(0));
+            let last = last.map_or(Id(0), |(_, id)| catalog.id_base.strip(id));
+            let is_shown = step.shows(grants, queue);
+            for id in catalog.consumers.of_queue(queue.log_id(), last).take_while(|_| is_shown) {
+                step.spend(WorkBudget::ROW);
+                let Some(info) = reader.consumer_info(id, now.max(catalog.time)) else { continue };
+                if let Some(full) = page.pass((queue.name.clone(), info.id), Some((queue.name.clone(), info))) {
+                    return Ok(full);
+                }
+            }
+            // The limit of the page bounds the work for one queue, so a queue can be one item.
+            from = Bound::Excluded(queue.name.clone());
+        }
+        Ok(page.take(false))
     })
 }
 
@@ -263,8 +299,10 @@ fn scheduled<'a>(
                 from = [schedule, id.saturating_add(1)];
                 continue;
             }
-            let history = delayed.history.clone();
-            if !reader.add_to_page(&mut page, &Located::new(0, delayed.span), history.is_some(), history)? {
+            // A job that was retried after a cancel has a history even if it was never delivered.
+            let history = delayed.history.clone().filter(|history| **history != Default::default());
+            let is_redelivered = history.as_ref().is_some_and(|history| history.deliveries > 0);
+            if !reader.add_to_page(&mut page, &Located::new(0, delayed.span), is_redelivered, history)? {
                 break Some((schedule, id));
             }
             items.push(Scheduled { id: Id(id), to, due: due.0.to_utc(reader.catalog.stamp()) });

@@ -358,6 +358,7 @@ impl Reader<'_> {
                     declined: queue.declined_count(),
                     declined_by_all: self.catalog.declined_by_all(destination).map(|lane| lane.ready).sum(),
                     dead_letter_percent: self.catalog.dead_letter_percent(destination),
+                    waiting: queue.jobs.waiting,
                     results: queue.results.jobs,
                     result_bytes: queue.results.bytes,
                     limited_by: self.catalog.limited_by(destination),

@@ -6,9 +6,9 @@ use restante_proto::security::ownership::SharedObject;
 use restante_proto::security::permission::{Action, Grants, Kind};
 use restante_proto::{Name, NamespaceId};
 
-use super::connections;
 use super::pages::{Reader, capped};
 use super::scan::{PartialPage, Scan};
+use super::{connections, dry_run};
 use crate::catalog::amqp::exchanges::{BindingList, binding_bytes, built_in_index};
 use crate::catalog::router::permissions::is_binding_suspended;
 use crate::entry::actor::Principal;
@@ -37,6 +37,7 @@ pub(super) fn answer<'a>(grants: &'a Grants, query: &'a RoutingQuery, max_bytes:
         RoutingQuery::Queue(name) => {
             lookup(move |reader| RoutingAnswer::Queue(reader.declared_queue_info(grants, name)))
         }
+        RoutingQuery::DryRun(request) => dry_run::scan(grants, request).map(RoutingAnswer::DryRun),
         RoutingQuery::Connections { after, limit } => {
             connections::list(grants, *after, *limit).map(|page| RoutingAnswer::Connections(page.items, page.more))
         }

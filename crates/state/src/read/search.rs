@@ -11,8 +11,9 @@ use restante_proto::{Id, Name};
 use super::contents::ContentCache;
 use super::pages::{Reader, capped};
 use super::scan::Scan;
-use crate::catalog::queuing::jobs::FoundJob;
+use crate::catalog::queuing::jobs::{FoundJob, Place};
 use crate::entry::work::WorkBudget;
+use crate::index::cancelled::cancelled_key;
 use crate::index::jobs::dead_letter_list;
 use crate::index::log::Located;
 use crate::index::results::{EndedJobs, ended_key};
@@ -28,6 +29,7 @@ const SCHEDULED: u64 = 0;
 const QUEUED: u64 = 1;
 const DEAD: u64 = 2;
 const ENDED: u64 = 3;
+const CANCELLED: u64 = 4;
 
 /// The next place to examine within a part, and the job that was passed, if the search lists it.
 type Advance = Option<([u64; 2], Option<FoundJob>)>;
@@ -46,19 +48,20 @@ pub(super) fn search<'a>(grants: &'a Grants, request: &'a JobSearch, mut bytes_l
         let key = reader.catalog.queue_key(grants.namespace(), queue)?;
         let mut row = None;
         let cursor = cursor.get_or_insert(JobCursor::start(reader.catalog.applied));
-        while cursor.position[0] <= ENDED && units + cache.unlocked_units < PAGE_UNITS_MAX {
+        while cursor.position[0] <= CANCELLED && units + cache.unlocked_units < PAGE_UNITS_MAX {
             step.begin_item()?;
             let part = cursor.position[0];
             let Some(([major, minor], found)) = reader.next_job(key, filter, *cursor, &mut row)? else {
                 cursor.position = [part + 1, 0, 0];
                 continue;
             };
-            let is_leased = found.as_ref().is_some_and(|job| job.info.consumer.is_some());
+            // The cause of a ready job and the holder of a leased one are found among the queue's consumers.
+            let reads_consumers = found.as_ref().is_some_and(|job| matches!(job.info.state, JobState::Ready | JobState::InFlight));
             let found = found.filter(|job| job.info.id.index() <= cursor.as_of && filter.has_state(job.info.state));
             let job = found.map(|job| reader.describe_job(key, job, &mut cache)).transpose()?;
             let cost = 3 * WorkBudget::ROW
                 + std::mem::take(&mut cache.locked_units)
-                + if is_leased { reader.description_units(reader.catalog.destinations.get(key)) } else { 0 };
+                + if reads_consumers { reader.description_units(reader.catalog.destinations.get(key)) } else { 0 };
             step.spend(cost);
             units += cost;
             if let Some((mut job, true)) = job.filter(|(job, _)| other_conditions.matches(job)) {
@@ -86,7 +89,7 @@ pub(super) fn search<'a>(grants: &'a Grants, request: &'a JobSearch, mut bytes_l
             error,
             jobs,
         });
-        let next = Some(*cursor).filter(|cursor| cursor.position[0] <= ENDED);
+        let next = Some(*cursor).filter(|cursor| cursor.position[0] <= CANCELLED);
         Ok(JobPage { jobs: std::mem::take(&mut jobs), counts: counts.collect(), as_of: cursor.as_of, next })
     })
 }
@@ -127,6 +130,14 @@ impl Reader<'_> {
             }
             DEAD if wants(&[DeadLettered]) => self.next_dead_letter(key, filter, from, cursor.as_of),
             ENDED if wants(&[Acked, Cancelled, Expired]) => self.next_ended(key, filter, [from, skip], row),
+            CANCELLED if wants(&[Cancelled]) => {
+                let log = queue.log_id();
+                let next = self.index.jobs.cancelled.first(cancelled_key(log, Id(from)), cancelled_key(log, Id(u64::MAX)))?;
+                let Some(([.., id], _)) = next else { return Ok(None) };
+                let kept = self.index.jobs.cancelled_job(log, Id(id))?;
+                let kept = kept.filter(|job| job.annotation.failed_in <= cursor.as_of);
+                Ok(Some(([id.saturating_add(1), 0], kept.map(FoundJob::cancelled))))
+            }
             _ => Ok(None),
         }
     }
@@ -183,8 +194,20 @@ impl Reader<'_> {
             FoundJob::ended(*first, row, (row.jobs.len() as u64).checked_sub(skip.saturating_add(1))?)
         });
         Ok(match job {
+            Some(job) if job.info.state == JobState::Cancelled && !self.is_last_record(key, &job, order)? => {
+                Some(([!order, skip + 1], None))
+            }
             Some(job) => Some(([!order, skip + 1], Some(job))),
             None => order.checked_sub(1).map(|earlier| ([!earlier, 0], None)),
         })
+    }
+
+    /// Whether a record in the row number `order` is all that the queue at `key` has of its job. A cancelled job may instead be
+    /// kept for a retry, or may have been retried.
+    fn is_last_record(&self, key: u32, job: &FoundJob, order: u64) -> io::Result<bool> {
+        let id = job.info.id;
+        let late = self.index.ended.get(ended_key(self.catalog.destinations.get(key).log_id(), true, id))?;
+        let current = self.catalog.find_job(self.index, key, id)?;
+        Ok(late.is_none_or(|late| late.order == order) && current.is_some_and(|it| matches!(it.place, Place::Ended(_))))
     }
 }

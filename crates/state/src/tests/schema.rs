@@ -85,6 +85,7 @@ fn add_records(schema: &mut Schema, release: Release) {
             Kind::HeldSlots => schema.root::<jobs::HeldSlots>(name),
             Kind::SlotWaiter => schema.root::<jobs::SlotWaiter>(name),
             Kind::WaitingLetter => schema.root::<letters::WaitingLetter>(name),
+            Kind::CancelledRow => schema.root::<crate::index::cancelled::CancelledRow>(name),
             Kind::ParkedLetter => schema.root::<letters::ParkedLetter>(name),
             Kind::InLine => schema.root::<relations::InLine>(name),
             Kind::Head => schema.root::<letters::Head>(name),

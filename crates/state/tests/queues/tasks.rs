@@ -17,12 +17,12 @@ fn dead(task: &str) -> JobFilter {
 }
 
 impl Fixture {
-    fn send_with_header(&mut self, header: &str, value: &str, payload: &str) -> MessageId {
+    pub fn send_with_header(&mut self, header: &str, value: &str, payload: &str) -> MessageId {
         let content = encode_content(&vec![(header.into(), value.into())], payload.as_bytes());
         self.send_content(JOBS, SendOptions::default(), content).message
     }
 
-    fn search(&self, filter: JobFilter, limit: u32) -> JobPage {
+    pub fn search(&self, filter: JobFilter, limit: u32) -> JobPage {
         let query = Query::Jobs(Box::new(JobSearch { queue: name("jobs"), filter, from: None, limit }));
         let Ok((Answer::Jobs(page), _)) = self.query(&query) else { panic!("{query:?}") };
         page

@@ -11,13 +11,13 @@ use restante_proto::{ConsumerId, Epoch, Offset, SendOutcome, SendRejection, Tag}
 
 use super::fixture::{Fixture, JOBS, name};
 
-const NO_BACKOFF: QueueSetting = QueueSetting::Retry(RetrySetting::BackoffMs(0));
+pub const NO_BACKOFF: QueueSetting = QueueSetting::Retry(RetrySetting::BackoffMs(0));
 
-fn attempts(max: u32) -> QueueSetting {
+pub fn attempts(max: u32) -> QueueSetting {
     QueueSetting::Retry(RetrySetting::MaxAttempts(Some(max)))
 }
 
-fn decline(build: u64) -> Settlement {
+pub fn decline(build: u64) -> Settlement {
     Settlement::Nack(Nack::Decline { build: Some(build), reason: "unknown task".into() })
 }
 
@@ -45,7 +45,7 @@ impl Fixture {
         self.run(Command::Detach { request_id: 0, consumer, epoch: Epoch(0), delivered: None });
     }
 
-    fn reload(&mut self) {
+    pub fn reload(&mut self) {
         self.flush();
         self.restart();
     }

@@ -210,22 +210,28 @@ pub(super) fn consumer_errors(audit: &Audit<'_>, record: &Record<'_>, number: us
         let earlier = audit.state(record.start.applied).find(actor.namespace, Role::Topic, topic);
         errors.extend(earlier.is_none_or(|earlier| earlier.id != log.id).then_some(ErrorCode::LogReplaced));
     }
-    errors.extend(record.links.iter().filter(|link| link.state <= number).filter_map(|link| match source {
-        Source::Inbox { .. } => match state.destinations.get(&link.id).map(|it| &it.inbox) {
-            None => Some(ErrorCode::RegistrationEnded),
-            Some(inbox) if inbox.epoch != link.epoch => Some(ErrorCode::EpochMismatch { current: inbox.epoch }),
-            // A user that was created again does not inherit the consumer.
-            Some(inbox) if inbox.consumer.is_some() && inbox.attached_by != Owner::of(actor) => {
-                Some(ErrorCode::EpochMismatch { current: inbox.epoch })
+    errors.extend(record.links.iter().filter(|link| link.state <= number).filter_map(|link| {
+        match source {
+            Source::Inbox { .. } => match state.destinations.get(&link.id).map(|it| &it.inbox) {
+                None => Some(ErrorCode::RegistrationEnded),
+                Some(inbox) if inbox.epoch != link.epoch => Some(ErrorCode::EpochMismatch { current: inbox.epoch }),
+                // A user that was created again does not inherit the consumer.
+                Some(inbox) if inbox.consumer.is_some() && inbox.attached_by != Owner::of(actor) => {
+                    Some(ErrorCode::EpochMismatch { current: inbox.epoch })
+                }
+                Some(inbox) => inbox.consumer.is_none().then_some(ErrorCode::ConsumerEnded),
+            },
+            Source::Topic { topic, cursor: Some(name), .. } => {
+                let cursor = OpenCursor { topic: topic.clone(), name: name.clone(), epoch: link.epoch };
+                state.open_cursor(&Owner::of(actor), &cursor).err()
             }
-            Some(inbox) => inbox.consumer.is_none().then_some(ErrorCode::ConsumerEnded),
-        },
-        Source::Topic { topic, cursor: Some(name), .. } => {
-            let cursor = OpenCursor { topic: topic.clone(), name: name.clone(), epoch: link.epoch };
-            state.open_cursor(&Owner::of(actor), &cursor).err()
+            _ if record.polls_queues() => None,
+            _ => state
+                .consumers
+                .get(&link.id)
+                .is_none_or(|it| it.has_ended() || it.is_disconnected)
+                .then_some(ErrorCode::ConsumerEnded),
         }
-        _ if record.polls_queues() => None,
-        _ => state.consumers.get(&link.id).is_none_or(|it| it.has_ended()).then_some(ErrorCode::ConsumerEnded),
     }));
     errors
 }

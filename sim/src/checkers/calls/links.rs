@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use restante_broker::hash_token;
+use restante_model::Event;
 use restante_proto::job::declaration::ReleaseChange;
 use restante_proto::job::search::{JobAction, JobChange};
 use restante_proto::limits::{ERROR_BYTES_MAX, SHORT_ERROR_BYTES};
@@ -433,9 +434,13 @@ pub(in crate::checkers) fn highest_received<'a>(
     numbers.max().unwrap_or(0)
 }
 
-/// Whether the job of a lease was cancelled by the state with the number `until`.
+/// Whether the job of a lease was cancelled or stopped by the state with the number `until`.
 pub(in crate::checkers) fn is_cancelled(audit: &Audit<'_>, consumer: Id, tag: Tag, until: usize) -> bool {
     let Some(grant) = audit.log.grants.get(&(consumer, tag)) else { return false };
+    let is_stop = |event: &Event| matches!(*event, Event::LeaseStopped { consumer: id, tag: of, .. } if (id, of) == (consumer, tag));
+    if audit.log.events_between(grant.state - 1, until).iter().any(|(_, event)| is_stop(event)) {
+        return true;
+    }
     audit.log.between(grant.state - 1, until).iter().any(|logged| {
         let cancels = match logged.operation() {
             Some(Operation::CancelJob { job, .. }) => *job == grant.stored.message.id,

@@ -1,4 +1,6 @@
 //! P5 (honest) for reads: an answer and its messages are the model's in some state during the call.
+//!
+//! That includes P11 (explained): the number of messages with each cause, and the counters of those that ended without an ack.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,8 +67,9 @@ pub(in crate::checkers) fn check(
                 }
                 other => brief(&other),
             };
+            let guarantee = if matches!(query, Query::Why(_)) { Guarantee::Explained } else { Guarantee::Honest };
             record
-                .violation(Guarantee::Honest, "an answer is not the model's")
+                .violation(guarantee, "an answer is not the model's")
                 .answers(expected, format!("{answer:?} {messages:?}"))
         },
     )?;

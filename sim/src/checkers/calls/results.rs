@@ -156,7 +156,10 @@ pub(super) fn is_attached(record: &Record<'_>, link: &LoggedLink, state: &Model)
         Some(Source::Topic { cursor: Some(name), .. }) => destination
             .and_then(|log| log.topic.cursors.get(name))
             .is_some_and(|it| it.epoch == link.epoch && it.consumer.is_some()),
-        _ => state.consumers.get(&link.id).is_some_and(|it| it.attachment.is_pushed && !it.has_ended()),
+        _ => state
+            .consumers
+            .get(&link.id)
+            .is_some_and(|it| it.attachment.is_pushed && !it.has_ended() && !it.is_disconnected),
     }
 }
 

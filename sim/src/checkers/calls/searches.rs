@@ -18,7 +18,10 @@ pub(super) fn is_page(audit: &Audit<'_>, record: &Record<'_>, query: &Query, ans
         (Query::Jobs(search), Ok(Answer::Jobs(page))) => {
             let found = |state: &Model| {
                 let queue = state.find(record.actor(state)?.namespace, Role::Queue, &search.queue)?;
-                Some(state.search(queue, &search.filter, search.from.map_or(u64::MAX, |from| from.as_of)))
+                let mut jobs = state.search(queue, &search.filter, search.from.map_or(u64::MAX, |from| from.as_of));
+                // Like `normalize`, which has been applied to the page.
+                jobs.iter_mut().for_each(|job| job.unique_key = job.unique_key.map(|_| 0));
+                Some(jobs)
             };
             let listings = Listings(states.filter_map(found).collect());
             page.jobs.len() <= search.limit as usize

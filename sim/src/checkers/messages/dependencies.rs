@@ -122,6 +122,8 @@ impl Graph<'_> {
         let progress = self.jobs.entry(job.clone()).or_default();
         match event {
             Event::Continued { by, .. } => _ = self.continuations.insert(job.clone(), (job.0, by.clone())),
+            // A cancelled job that is retried may enter its queue once more.
+            Event::CancelledKept { .. } => progress.arrivals = 0,
             Event::Stored { cause, .. } => {
                 progress.copies += 1;
                 progress.arrivals += u32::from(matches!(cause, Arrival::Sent | Arrival::Due | Arrival::Released));

@@ -1,18 +1,21 @@
-//! The leases of a queue: each is exclusive, in order and within the queue's limits, and lasts for its duration.
+//! The leases of a queue: each is exclusive, in order and within the queue's limits, and lasts for its duration. A job that
+//! is requeued or has timed out keeps its lease until its consumer has stopped it.
 //!
 //! The messages and leases are rebuilt from the events of the ledger. The model's state supplies only the settings, and which
 //! messages are ready. So these rules hold even if the model's dispatch shares a mistake with the state machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use restante_model::{Cause, Ending, Event, Model, Slot, Status, Step, Stored};
+use restante_model::{Cause, Ending, Event, Model, Removal, Slot, Status, Step, Stop, Stored};
 use restante_proto::messaging::sharing::Address;
+use restante_proto::queue::controls::PauseTarget;
 use restante_proto::queue::{Nack, QueueSettings, Settlement};
-use restante_proto::request::command::Command;
+use restante_proto::request::command::{Command, group_number};
+use restante_proto::request::operation::Operation;
 use restante_proto::{ConsumerId, Id, Offset, Tag, limits};
 
 use crate::checkers::audit::{Audit, Checked, ensure};
-use crate::guarantee::Guarantee::{self, Bounded, Exclusive, OnTime, Ordered};
+use crate::guarantee::Guarantee::{self, Bounded, Durable, Exclusive, Honest, OnTime, Ordered};
 use crate::guarantee::{Subject, Violation};
 use crate::history::Label;
 
@@ -24,6 +27,12 @@ struct Pending<'a> {
     stored: &'a Stored,
     /// While it is leased, the elapsed time before which the lease must not expire, in milliseconds.
     leased_until: Option<u64>,
+    /// Its latest lease.
+    lease: Option<(ConsumerId, Tag)>,
+    /// The elapsed time at which that lease began, in milliseconds.
+    leased_at: u64,
+    /// Whether an operator or the job timeout has stopped that lease.
+    is_stopped: bool,
     /// The groups that have had a turn while it was ready, since the last turn of its own group.
     passed_by: BTreeSet<u64>,
 }
@@ -77,6 +86,9 @@ pub(in crate::checkers) fn check(audit: &Audit<'_>) -> Checked {
                         .fold(violation, Violation::about)
                 })?;
             }
+            if let Some(Command::Operate { operation: Operation::DisconnectConsumer { consumer, .. }, .. }) = command_of(step) {
+                queues.values_mut().for_each(|queue| queue.shorten_leases(consumer, context.now_ms()));
+            }
         }
     }
     Ok(())
@@ -100,6 +112,19 @@ fn settlements(step: &Step, tag: Tag) -> Vec<Settlement> {
     settlements.into_iter().filter(|(tags, _)| (tags.first..=tags.last).contains(&tag)).map(|(_, it)| it).collect()
 }
 
+/// Whether `step` may end the lease of a stopped job: its consumer settles it or leaves, it expires, or its queue is deleted.
+fn may_end_stopped_lease(step: &Step, cause: Ending) -> bool {
+    use Operation::{CancelJob, ChangeJobs, DisconnectConsumer, PauseJobs, UpdateQueue};
+    match command_of(step) {
+        Some(Command::Operate { operation, .. }) => !matches!(
+            operation,
+            CancelJob { .. } | ChangeJobs(_) | DisconnectConsumer { .. } | PauseJobs { .. } | UpdateQueue { .. }
+        ),
+        Some(_) => true,
+        None => matches!(cause, Ending::Expired | Ending::Died | Ending::Closed | Ending::QueueDeleted),
+    }
+}
+
 /// The leases that may not count against a rate limit, because their jobs were declined or may not have started.
 fn refunded_leases(audit: &Audit<'_>) -> BTreeSet<(ConsumerId, Tag)> {
     let steps = audit.history.ledger.iter().flat_map(|entry| &entry.steps);
@@ -119,7 +144,7 @@ fn is_ordinary(stored: &Stored) -> bool {
     !stored.history.is_suspect && stored.declined_by().is_none()
 }
 
-/// Whether a message is certainly ready in `state`: no backoff, key or limit of its group can hold it back.
+/// Whether a message is certainly ready in `state`: no backoff, key, pause or limit of its group can hold it back.
 fn is_ready(state: &Model, queue: Id, offset: Offset) -> bool {
     let Some(of) = state.destinations.get(&queue) else { return false };
     let limits_groups = of.queue.settings.group_concurrency_limit.is_some() || of.queue.regrouping.is_some();
@@ -127,7 +152,7 @@ fn is_ready(state: &Model, queue: Id, offset: Offset) -> bool {
         (it.status, it.history.is_suspect) == (Status::Waiting, false)
             && it.declined.is_none()
             && it.key.is_none()
-            && it.slot != Slot::Awaited
+            && !matches!(it.slot, Slot::Awaited | Slot::Paused)
             && (it.group == 0 || !limits_groups)
     })
 }
@@ -140,6 +165,18 @@ impl<'a> Context<'a> {
     /// The settings of a queue during the step, if they are known.
     fn settings(self, queue: Id) -> Option<&'a QueueSettings> {
         settings_of(self.after, queue).filter(|_| self.has_final_settings)
+    }
+
+    /// Whether a pause certainly covers the task or the group of a job during the step.
+    fn is_paused(self, queue: Id, job: &Stored) -> bool {
+        let Some(of) = self.after.destinations.get(&queue).filter(|_| self.has_final_settings) else { return false };
+        // The task of a message that release 0.2 has stored is not known.
+        let named = job.message.task().filter(|_| job.message.origin.is_some());
+        let task = named.or(of.queue.settings.default_task.clone());
+        of.queue.pauses.iter().any(|pause| match pause {
+            PauseTarget::Task(paused) => task.as_ref() == Some(paused),
+            PauseTarget::Group(paused) => job.group == group_number(paused.as_bytes()),
+        })
     }
 
     /// The duration of a consumer's leases in milliseconds, or 0 if it is not known. Those of AMQP have no timeout.
@@ -177,7 +214,28 @@ impl<'a> Context<'a> {
     }
 }
 
+impl Pending<'_> {
+    /// Notes that its lease was stopped. An AMQP lease has the queue's duration from then on.
+    fn stop(&mut self, context: Context<'_>, queue: Id, has_timed_out: bool) -> Verdict {
+        if self.leased_until == Some(u64::MAX) {
+            self.leased_until = Some(context.now_ms() + context.settings(queue).map_or(0, |it| it.lease_ms));
+        }
+        self.is_stopped = true;
+        // Timers fire before the commands of their entry.
+        let timeout_ms = settings_of(context.before, queue).and_then(|it| it.job_timeout_ms);
+        let is_due = timeout_ms.is_some_and(|millis| self.leased_at.saturating_add(millis) <= context.now_ms());
+        ensure(!has_timed_out || is_due, || (OnTime, "a job timed out before its timeout had passed"))
+    }
+}
+
 impl<'a> Queue<'a> {
+    /// A disconnect limits the time that the leases of its consumer have left.
+    fn shorten_leases(&mut self, consumer: ConsumerId, now_ms: u64) {
+        for pending in self.messages.values_mut().filter(|it| it.lease.is_some_and(|(holder, _)| holder == consumer)) {
+            pending.leased_until = pending.leased_until.map(|until| until.min(now_ms + limits::DISCONNECTED_LEASE_MS));
+        }
+    }
+
     /// The time between two entries does not count against the leases that were running at the first.
     fn add_outage(&mut self, from_ms: u64, to_ms: u64) {
         for until in self.messages.values_mut().filter_map(|it| it.leased_until.as_mut()).filter(|it| **it > from_ms) {
@@ -188,19 +246,30 @@ impl<'a> Queue<'a> {
     fn read(&mut self, context: Context<'_>, event: &'a Event, refunded: &BTreeSet<(ConsumerId, Tag)>) -> Verdict {
         match event {
             Event::Stored { offset, stored, .. } => {
-                self.messages.insert(*offset, Pending { stored, leased_until: None, passed_by: BTreeSet::new() });
+                let passed_by = BTreeSet::new();
+                self.messages.insert(
+                    *offset,
+                    Pending { stored, leased_until: None, lease: None, leased_at: 0, is_stopped: false, passed_by },
+                );
             }
             Event::PriorityRaised { offset, stored, .. } => {
                 if let Some(pending) = self.messages.get_mut(offset) {
-                    *pending = Pending { stored, leased_until: pending.leased_until, passed_by: BTreeSet::new() };
+                    *pending = Pending { stored, passed_by: BTreeSet::new(), ..*pending };
                 }
             }
-            Event::Removed { offset, .. } => _ = self.messages.remove(offset),
+            Event::Removed { offset, cause, .. } => {
+                let is_stopped = self.messages.remove(offset).is_some_and(|it| it.is_stopped);
+                ensure(!is_stopped || *cause != Removal::Acked, || (Durable, "a job was acked after it was stopped"))?;
+            }
             Event::Leased { place, consumer, tag, lease, stored } => {
                 let free = self.messages.get_mut(&lease.offset).filter(|it| it.leased_until.is_none());
                 let pending = free.ok_or((Exclusive, "a message was leased while it was leased or gone"))?;
                 pending.leased_until = Some(context.now_ms().saturating_add(context.lease_ms(*consumer)));
+                pending.lease = Some((*consumer, *tag));
+                pending.leased_at = context.now_ms();
+                pending.is_stopped = false;
                 self.check_key(lease.offset)?;
+                ensure(!context.is_paused(place.id, stored), || (Honest, "a paused job was leased"))?;
                 if let Some(settings) = context.settings(place.id) {
                     self.check_concurrency(settings, lease.offset)?;
                     if !refunded.contains(&(*consumer, *tag)) {
@@ -213,12 +282,21 @@ impl<'a> Queue<'a> {
             }
             // The timers extend leases after an outage, which `add_outage` has covered.
             Event::LeaseExtended { consumer, tag, lease, .. } if matches!(context.step.cause, Cause::Command(_)) => {
-                if let Some(until) = self.messages.get_mut(&lease.offset).and_then(|it| it.leased_until.as_mut()) {
-                    *until = context.extended(*consumer, *tag, *until);
-                }
+                let Some(pending) = self.messages.get_mut(&lease.offset) else { return Ok(()) };
+                ensure(!pending.is_stopped, || (OnTime, "a stopped lease was extended"))?;
+                pending.leased_until = pending.leased_until.map(|until| context.extended(*consumer, *tag, until));
+            }
+            Event::LeaseStopped { place, consumer, tag, stop, is_repeated, .. } => {
+                let stopped = self.messages.values_mut().find(|it| it.lease == Some((*consumer, *tag)));
+                let Some(pending) = stopped else { return Ok(()) };
+                pending.stop(context, place.id, *stop == Stop::Timeout && !is_repeated)?;
             }
             Event::LeaseEnded { lease, cause, .. } => {
-                let until = self.messages.get_mut(&lease.offset).and_then(|it| it.leased_until.take());
+                let Some(pending) = self.messages.get_mut(&lease.offset) else { return Ok(()) };
+                ensure(!pending.is_stopped || may_end_stopped_lease(context.step, *cause), || {
+                    (Exclusive, "a stopped job lost its lease before its consumer had settled it")
+                })?;
+                let until = pending.leased_until.take();
                 let is_early = *cause == Ending::Expired && until > Some(context.now_ms());
                 ensure(!is_early, || (OnTime, "a lease expired before its duration had passed"))?;
             }

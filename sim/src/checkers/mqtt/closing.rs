@@ -8,6 +8,7 @@ use restante_proto::FeatureLevel;
 use restante_proto::messaging::session::{SessionChange, Source};
 use restante_proto::messaging::sharing::Address;
 use restante_proto::request::command::Command;
+use restante_proto::request::operation::Operation;
 
 use super::handshake::expiry_ms;
 use super::socket::disconnect;
@@ -45,6 +46,13 @@ impl Pair<'_> {
                     && (*cause == Ending::QueueDeleted || deletes_by_account(step))
                     && stay.consumers.iter().any(|own| own.id == *consumer)
                     && (stay.own(step).is_none() || event.place().is_some_and(|it| self.has_named(&it.address)))
+                {
+                    reasons.push((Code::AdministrativeAction, entry.at));
+                }
+                if let (Event::Disconnected { link, .. }, Cause::Command(applied)) = (event, &step.cause)
+                    && stay.consumers.iter().any(|own| own.id == link.consumer)
+                    && let Command::Operate { operation: Operation::DisconnectConsumer { .. }, .. } =
+                        applied.command().0
                 {
                     reasons.push((Code::AdministrativeAction, entry.at));
                 }

@@ -37,6 +37,8 @@ pub(super) struct Held<'a> {
     pub since: usize,
     /// The position of the entry that took it away.
     pub until: Option<usize>,
+    /// The position of the entry that stopped its lease. The server then need not send it, and cannot renew it.
+    pub stopped: Option<usize>,
     /// Whether its lease ran out without ever being renewed.
     pub has_lapsed: bool,
     /// What the connection's commands did with it.
@@ -125,6 +127,7 @@ impl<'a> Pair<'a> {
                 is_redelivered: false,
                 since: position,
                 until: None,
+                stopped: None,
                 has_lapsed: false,
                 disposition: None,
             };
@@ -133,13 +136,16 @@ impl<'a> Pair<'a> {
                 let mut remove = |key, has_lapsed| {
                     held.entry(key).and_modify(|it| {
                         it.until = Some(position);
-                        it.has_lapsed = has_lapsed;
+                        it.has_lapsed = has_lapsed && it.stopped.is_none();
                     });
                 };
                 match event {
                     Event::Stored { place, .. } => has_arrivals |= place.id == inbox,
                     Event::Removed { place, offset, .. } => remove((place.id, offset.0), false),
                     Event::LeaseExtended { consumer, tag, .. } => _ = renewed.insert((*consumer, tag.0)),
+                    Event::LeaseStopped { consumer, tag, .. } => {
+                        held.entry((*consumer, tag.0)).and_modify(|it| it.stopped = it.stopped.or(Some(position)));
+                    }
                     Event::LeaseEnded { consumer, tag, cause, .. } => {
                         let key = (*consumer, tag.0);
                         remove(key, *cause == Ending::Expired && !renewed.contains(&key));

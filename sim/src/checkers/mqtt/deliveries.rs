@@ -308,7 +308,7 @@ impl<'a> Pair<'a> {
     /// Whether the server had a reason not to send a message before `moment`.
     fn may_skip(&self, holdings: &Holdings<'_, '_>, held: &Held<'_>, moment: Moment) -> bool {
         let has_expired = held.is_leased && self.ttl_range(held, moment.at).is_some_and(|(least, _)| least <= 0);
-        (held.disposition.is_none() && held.until.is_some_and(|until| until < moment.applied))
+        (held.disposition.is_none() && held.stopped.or(held.until).is_some_and(|until| until < moment.applied))
             || (has_expired && held.follows(&Duty::Release))
             || (self.copies(held, holdings.versions, moment.applied).iter())
                 .any(|copies| copies.iter().all(|duties| duties.iter().any(|duty| held.follows(duty))))

@@ -44,6 +44,7 @@ const STEPS: &[Step] = &[
     ("topology", [0.3, 0.7], focus::topology),
     ("overlaps", [0.5, 0.0], |plan, _| plan.mix.overlaps = 1),
     ("deploys", [0.6, 0.6], |plan, _| plan.mix.deploys = 1),
+    ("incidents", [0.5, 0.6], |plan, _| plan.mix.incidents = 1),
     ("relays", [0.3, 0.3], |plan, _| plan.mix.relays = 1),
     ("acls", [0.5, 0.5], |plan, _| plan.mix.acls = 1),
     ("delays", [1.0, 1.0], settings::delays),

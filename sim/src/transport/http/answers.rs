@@ -23,6 +23,7 @@ pub(super) fn answer(query: &Query, json: &Value) -> Decoded<Known<Answer>> {
     let hidden: &[&str] = match query {
         Query::Subscriptions { of: Address::Inbox(_), .. } => &["subscriber_id", "suspended", "owners"],
         Query::Overview(overview) if overview.listing == Listing::Topics => &["id"],
+        Query::Routing(_) => &["rejection", "unmatched"],
         _ => &["subscriber_id", "last_seen"],
     };
     remove_fields(&mut pattern, hidden);
@@ -67,6 +68,12 @@ fn translate(query: &Query, json: &Value) -> Decoded<Value> {
         Query::JobQueues(_) => json!({ "JobQueues": { "items": items(&json["queues"]), "more": false } }),
         Query::Dependencies { .. } => json!({ "Dependencies": page(json, "dependencies", tasks::dependency)? }),
         Query::Tasks(_) => json!({ "Tasks": each(&json["tasks"], tasks::statistics)? }),
+        Query::Why(_) => json!({ "Why": json }),
+        Query::Workers { .. } => {
+            let with_queue = |worker: &Value| Ok(json!([worker["queue"], worker]));
+            let pollers = each(&json["pollers"], with_queue)?;
+            json!({ "Workers": { "consumers": page(json, "consumers", with_queue)?, "pollers": pollers } })
+        }
         Query::Schedules { .. } => json!({ "Schedules": page(json, "schedules", jobs::schedule)? }),
         Query::Releases { .. } => json!({ "Releases": page(json, "releases", jobs::release)? }),
         Query::Schedule(_) => json!({ "Schedule": jobs::schedule(json)? }),
@@ -94,7 +101,7 @@ fn translate(query: &Query, json: &Value) -> Decoded<Value> {
         Query::Sessions { .. } => json!({ "Sessions": page(json, "sessions", same)? }),
         Query::LastValues { .. } => json!({ "LastValues": page(json, "entries", same)? }),
         Query::LastValue(_) => json!("LastValue"),
-        Query::Routing(_) => unreachable!("the query was restricted"),
+        Query::Routing(_) => json!({ "Routing": super::dry_run::answer(json)? }),
         Query::Totals => json!({ "Totals": json }),
         Query::Quotas => json!({ "Quotas": json }),
         Query::Usage(query) => json!({ "Usage": super::usage::answer(query, json)? }),

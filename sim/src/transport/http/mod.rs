@@ -8,6 +8,7 @@ mod api;
 mod consumer;
 mod decode;
 mod document;
+mod dry_run;
 mod events;
 mod frames;
 mod jobs;

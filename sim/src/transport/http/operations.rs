@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use restante_proto::job::declaration::ReleaseChange;
+use restante_proto::job::search::JobAction;
 use restante_proto::limits::quota::ClusterQuota;
 use restante_proto::messaging::sharing::{Address, WhenFull};
 use restante_proto::messaging::topic;
@@ -83,6 +84,7 @@ pub(super) fn restrict(operation: &mut Operation) -> Option<()> {
         }
         Operation::UpdateInboxRetry { settings, .. } => sort(settings, retry_field),
         Operation::ChangeJobs(change) => change.states.clear(),
+        Operation::MuteProblem { muted: false, duration_ms, .. } => *duration_ms = None,
         Operation::PutSchedule { schedule, .. } => jobs::restrict(schedule),
         Operation::ChangeRelease { change, .. } => match &mut **change {
             ReleaseChange::Queue { queue, settings, defaults } => {
@@ -148,7 +150,20 @@ pub(super) fn request(operation: &Operation, is_terse: bool) -> Option<Request> 
         CancelJob { queue, job } => route!("POST /v1/queues/{queue}/jobs/{job}/cancel", queue, job.0),
         RunNow { queue, job: Some(job) } => route!("POST /v1/queues/{queue}/jobs/{job}/run", queue, job.0),
         RunNow { queue, job: None } => route!("POST /v1/queues/{queue}/retries/run", queue),
-        ChangeJobs(change) => tasks::change_request(change),
+        ChangeJobs(change) => tasks::change_request(change, is_terse),
+        PauseJobs { queue, target, paused } => match paused {
+            true => route!("PUT /v1/queues/{queue}/pauses", queue),
+            false => route!("DELETE /v1/queues/{queue}/pauses", queue),
+        }
+        .query(json!(target)),
+        MuteProblem { queue, problem, muted, duration_ms } => match muted {
+            true => route!("PUT /v1/queues/{queue}/mutes", queue).query(json!({ "duration_ms": duration_ms })),
+            false => route!("DELETE /v1/queues/{queue}/mutes", queue),
+        }
+        .query(json!({ "problem": problem })),
+        DisconnectConsumer { queue, consumer } => {
+            route!("DELETE /v1/queues/{queue}/consumers/{consumer}", queue, consumer.0)
+        }
         PauseQueue { queue, duration_ms } => {
             route!("POST /v1/queues/{queue}/pause", queue).body(json!({ "duration_ms": duration_ms }))
         }
@@ -317,6 +332,13 @@ pub(super) async fn operate(api: &Api, operation: &Operation) -> Outcome {
         Err(error) if matches!(operation, Unsubscribe { .. }) && error.code() == "no_such_topic" => {
             return Ok(Reply::Done);
         }
+        // The routes for one job explain why it was skipped.
+        Err(error)
+            if matches!(operation, ChangeJobs(_))
+                && ["job_skipped", "wrong_job_state", "no_such_job"].contains(&error.code()) =>
+        {
+            return Ok(Reply::Operated(Known::partly(json!({ "Changed": { "changed": 0, "skipped": 1 } }))));
+        }
         result => result?,
     };
     let json = &success.json;
@@ -325,7 +347,10 @@ pub(super) async fn operate(api: &Api, operation: &Operation) -> Outcome {
     require(json.get("created").is_none_or(|it| *it == is_created), "`created` agrees with the status", json)?;
     Ok(Reply::Operated(Known::partly(match operation {
         RunNow { .. } => json!({ "Readied": pick(json, "jobs=readied") }),
-        ChangeJobs(_) => json!({ "Changed": pick(json, "changed skipped") }),
+        ChangeJobs(_) if json.is_object() => json!({ "Changed": pick(json, "changed skipped") }),
+        // A requeue also succeeds if the job was stopping already.
+        ChangeJobs(change) if change.action == JobAction::Retry => json!({ "Changed": { "changed": 1 } }),
+        DisconnectConsumer { .. } => json!({ "Changed": pick(json, "changed=requeued") }),
         AnnounceRelease(_) => json!({ "Announced": json }),
         ChangeRelease { .. } if json["superseded"] == true => json!("Superseded"),
         ChangeRelease { .. } => json!({ "$any": ["Done", "Created", { "Removed": { "messages": json["paused"] } }] }),

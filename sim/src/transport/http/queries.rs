@@ -5,9 +5,11 @@ use std::time::Duration;
 use restante_proto::limits::usage::UsageQuery;
 use restante_proto::messaging::retention::Start;
 use restante_proto::messaging::sharing::Address;
+use restante_proto::monitoring::explanation::WhySubject;
 use restante_proto::monitoring::history::{POINTS_MAX, Subject};
 use restante_proto::monitoring::overview::{Listing, OverviewQuery, Sort};
 use restante_proto::request::query::Query;
+use restante_proto::routing::RoutingQuery;
 use restante_proto::security::access::AccessQuery;
 use restante_proto::{Offset, limits};
 use serde_json::{Value, json};
@@ -28,11 +30,20 @@ pub(super) fn restrict(query: &mut Query) -> Option<()> {
             *after = None;
             *limit = max;
         }
+        Routing(query) => {
+            if let RoutingQuery::DryRun(request) = &mut **query {
+                super::dry_run::restrict(request);
+            }
+        }
         History { points, .. } => *points = (*points).clamp(1, POINTS_MAX),
-        Jobs(search) => search.limit = search.limit.min(max),
+        Jobs(search) => {
+            search.limit = search.limit.min(max);
+            search.filter.priority = search.filter.priority.min(Some(limits::PRIORITY_MAX));
+        }
         Queues { limit, .. }
         | Dependencies { limit, .. }
         | Consumers { limit, .. }
+        | Workers { limit, .. }
         | Peek { limit, .. }
         | Subscriptions { limit, .. }
         | Read { limit, .. }
@@ -83,6 +94,13 @@ pub(super) fn request(query: &Query, is_terse: bool) -> Option<Request> {
                 .query(json!({ "from": from, "results": (*with_results || !is_terse).then_some(with_results) }))
         }
         Tasks(queue) => route!("GET /v1/queues/{queue}/tasks", queue),
+        Why(WhySubject::Queue(queue)) => route!("GET /v1/queues/{queue}/why", queue),
+        Why(WhySubject::Job(job)) => route!("GET /v1/queues/{queue}/jobs/{job}/why", job.queue, job.id.0),
+        Why(WhySubject::Inbox(name)) => route!("GET /v1/clients/{name}/inbox/why", name),
+        Workers { after, limit } => {
+            let (queue, consumer) = after.clone().unzip();
+            route!("GET /v1/workers").query(json!({ "after_queue": queue })).query(page(json!(consumer), limit))
+        }
         Schedules { after, limit } => route!("GET /v1/schedules").query(page(json!(after), limit)),
         Releases { after, limit } => route!("GET /v1/releases").query(page(json!(after), limit)),
         Schedule(name) => route!("GET /v1/schedules/{schedule}", name),
@@ -120,6 +138,7 @@ pub(super) fn request(query: &Query, is_terse: bool) -> Option<Request> {
             .query(json!({ "branch": branch, "recursive": recursive }))
             .query(page(json!(after), limit)),
         LastValue(topic) => route!("GET /v1/mqtt/retained/{topic}", topic),
+        Routing(query) if let RoutingQuery::DryRun(request) = &**query => super::dry_run::request(request)?,
         Routing(_) => return None,
         Totals => route!("GET /v1/totals"),
         Quotas => route!("GET /v1/quotas"),

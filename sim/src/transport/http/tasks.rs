@@ -1,12 +1,13 @@
 //! The relations and details of jobs, searches, bulk actions and the statistics of tasks.
 
 use restante_proto::job::dependencies::{JobTarget, UniqueMode, Wait};
-use restante_proto::job::search::{JobChange, JobCursor, JobFilter, JobSearch};
+use restante_proto::job::search::{JobAction, JobChange, JobCursor, JobFilter, JobSearch};
 use restante_proto::job::statistics::{AttemptCounts, Durations};
+use restante_proto::monitoring::explanation::Cause;
 use serde_json::{Value, json};
 
 use super::api::Api;
-use super::decode::{self, Decoded, each, instant, items, optional, parse, pick, require};
+use super::decode::{self, Decoded, each, hexadecimal, instant, items, optional, parse, pick, require, text};
 use super::jobs;
 use super::request::{Request, compact, merge, route};
 use crate::transport::unique_key;
@@ -44,7 +45,7 @@ pub(super) fn target_fields(api: &Api, job: &JobTarget) -> Value {
 }
 
 pub(super) fn search_request(JobSearch { queue, filter, from, limit }: &JobSearch) -> Request {
-    let JobFilter { states, task, since, until, error, text } = filter;
+    let JobFilter { states, task, since, until, error, text, group, key, unique_key, priority, reason } = filter;
     let request = match limit {
         0 => route!("GET /v1/queues/{queue}/job-counts", queue),
         _ => route!("GET /v1/queues/{queue}/jobs", queue).query(json!({ "limit": limit })),
@@ -56,14 +57,24 @@ pub(super) fn search_request(JobSearch { queue, filter, from, limit }: &JobSearc
         "until": until.map(|at| at.to_string()),
         "error": error,
         "text": text,
+        "group": group,
+        "key": key,
+        "unique_key": unique_key.map(|hash| format!("{hash:032x}")),
+        "priority": priority,
+        "reason": reason,
         "cursor": from.map(|cursor| cursor.to_string()),
     }))
 }
 
-pub(super) fn change_request(JobChange { queue, action, jobs, as_of, .. }: &JobChange) -> Request {
+/// The request for a bulk action. `is_terse` chooses the route for one job, if that can express it.
+pub(super) fn change_request(JobChange { queue, action, jobs, as_of, .. }: &JobChange, is_terse: bool) -> Request {
     let cursor = as_of.map(|as_of| JobCursor::start(as_of).to_string());
-    route!("POST /v1/queues/{queue}/job-actions", queue)
-        .body(json!({ "action": action, "jobs": jobs, "cursor": cursor }))
+    match (action, &jobs[..], is_terse && cursor.is_none()) {
+        (JobAction::Requeue, [job], true) => route!("POST /v1/queues/{queue}/jobs/{job}/requeue", queue, job.0),
+        (JobAction::Retry, [job], true) => route!("POST /v1/queues/{queue}/jobs/{job}/retry", queue, job.0),
+        _ => route!("POST /v1/queues/{queue}/job-actions", queue)
+            .body(json!({ "action": action, "jobs": jobs, "cursor": cursor })),
+    }
 }
 
 /// The JSON of a `JobPage`, with placeholders for what the model does not predict.
@@ -85,6 +96,8 @@ pub(super) fn details(json: &Value) -> Decoded<Value> {
     require(json["payload_truncated"] == is_truncated, "`payload_truncated` follows from the sizes", json)?;
     let last = items(&json["history"]).last().cloned().unwrap_or_default();
     require(json["worker"] == last["worker"], "`worker` is that of the last attempt", json)?;
+    let reason = parse::<Option<Cause>>(&json["cause"])?.and_then(Cause::reason);
+    require(json["reason"] == json!(reason), "`reason` follows from the cause", json)?;
     let attempt = |it: &Value| {
         let started_at = instant(&it["started_at"])?;
         let ended_at = optional(&it["ended_at"], instant)?;
@@ -95,8 +108,12 @@ pub(super) fn details(json: &Value) -> Decoded<Value> {
         "arguments": arguments,
         "sent_at": optional(&json["sent_at"], instant)?,
         "history": each(&json["history"], attempt)?,
+        // The whole hash is too large for a JSON number, and only its presence is compared.
+        "unique_key": optional(&json["unique_key"], |hash| hexadecimal(text(hash).get(16..).unwrap_or_default()))?,
+        "retry_until": optional(&json["retry_until"], instant)?,
+        "affected": json["affected"].as_u64().unwrap_or(0),
     });
-    Ok(merge(pick(json, "task payload_bytes wait dependents replaced_by"), decoded))
+    Ok(merge(pick(json, "task payload_bytes wait dependents replaced_by cause priority group key"), decoded))
 }
 
 /// The JSON of a `Dependency`.

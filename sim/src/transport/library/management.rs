@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use restante_client::{Client, Delivery, Error, QueueOptions, RetentionOptions, RetryOptions};
+use restante_proto::job::search::JobAction;
 use restante_proto::limits::usage::{UsageAnswer, UsageQuery};
 use restante_proto::messaging::retention::{Bookmark, Retention};
 use restante_proto::messaging::sharing::{Address, WhenFull};
+use restante_proto::monitoring::explanation::WhySubject;
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::request::query::{Answer, Page, Query, Scheduled};
@@ -52,8 +54,18 @@ pub(super) async fn operate(client: &Client, operation: Operation) -> Result<Kno
             Outcome::Readied { jobs: client.queue(&queue).job(id).run_now().await?.into() }
         }
         ChangeJobs(change) if change.states.is_empty() && change.as_of.is_none() => {
-            let total = client.queue(&change.queue).change_jobs(change.action, &change.jobs).await?;
-            Outcome::Changed { changed: total.changed as u32, skipped: total.skipped as u32 }
+            let queue = client.queue(&change.queue);
+            if let (JobAction::Requeue, [id]) = (change.action, &change.jobs[..]) {
+                let is_changed = queue.job(*id).requeue().await?;
+                Outcome::Changed { changed: is_changed.into(), skipped: (!is_changed).into() }
+            } else {
+                let total = queue.change_jobs(change.action, &change.jobs).await?;
+                Outcome::Changed { changed: total.changed as u32, skipped: total.skipped as u32 }
+            }
+        }
+        DisconnectConsumer { queue, consumer } => {
+            let changed = client.queue(&queue).disconnect(consumer).await?;
+            return Ok(Known::partly(json!({ "Changed": { "changed": changed } })));
         }
         PutSchedule { name, schedule } => match client.schedule(&name).put(*schedule).await? {
             true => Outcome::Created,
@@ -100,6 +112,12 @@ async fn change(client: &Client, operation: Operation) -> Result<Outcome, Error>
         DeleteCursor { topic, name } => client.topic(&topic).delete_cursor(&name).await,
         CancelJob { queue, job } => client.queue(&queue).job(job).cancel().await,
         PauseQueue { queue, duration_ms } => client.queue(&queue).pause_for(Duration::from_millis(duration_ms)).await,
+        PauseJobs { queue, target, paused: true } => client.queue(&queue).pause_jobs(target).await,
+        PauseJobs { queue, target, paused: false } => client.queue(&queue).resume_jobs(target).await,
+        MuteProblem { queue, problem, muted: true, duration_ms } => {
+            client.queue(&queue).mute(problem, duration_ms.map(Duration::from_millis)).await
+        }
+        MuteProblem { queue, problem, muted: false, duration_ms: None } => client.queue(&queue).unmute(problem).await,
         PauseSchedule { name, paused: true } => client.schedule(&name).pause().await,
         PauseSchedule { name, paused: false } => client.schedule(&name).resume().await,
         DeleteSchedule { name } => client.schedule(&name).delete().await,
@@ -228,6 +246,13 @@ pub(super) async fn query(client: &Client, query: Query, wait: Duration) -> Resu
             Answer::Dependencies(client.queue(&job.queue).job(job.id).dependencies(from, limit, with_results).await?)
         }
         Tasks(queue) => Answer::Tasks(client.queue(&queue).tasks().await?),
+        Why(WhySubject::Queue(queue)) => Answer::Why(client.queue(&queue).why().await?),
+        Why(WhySubject::Job(job)) => Answer::Why(client.queue(&job.queue).job(job.id).why().await?),
+        Why(WhySubject::Inbox(name)) => Answer::Why(client.why_inbox(&name).await?),
+        Workers { after: None, limit: ALL } => {
+            let all = client.workers().await?;
+            Answer::Workers { consumers: page(all.consumers), pollers: all.pollers }
+        }
         Schedules { after: None, limit: ALL } => Answer::Schedules(page(client.schedules().await?)),
         Releases { after: None, limit: ALL } => Answer::Releases(page(client.releases().await?)),
         Schedule(name) => Answer::Schedule(client.schedule(&name).info().await?.into()),

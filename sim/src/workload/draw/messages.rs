@@ -17,6 +17,7 @@ use crate::plan::Feature::{
 use crate::workload::elapsed;
 
 pub(super) const KEYS: [&str; 3] = ["k1", "k2", "k/3 é"];
+pub(super) const GROUPS: [&str; 4] = ["g1", "g1", "g2", "g/3 é"];
 
 /// Headers that the cluster passes on. Most become properties in MQTT 5.
 const HEADERS: [(&str, &str); 17] = [
@@ -157,10 +158,10 @@ impl Draw<'_> {
         KEYS[self.pick(&[0, 0, 1, 2])]
     }
 
-    fn headers(&mut self) -> Headers {
+    pub(super) fn headers(&mut self) -> Headers {
         let mut headers = self.maybe(0.3, |it| it.several(1..=3, |it| it.pick(&HEADERS))).unwrap_or_default();
         headers.extend(self.option(Ordering, 0.5, |it| (MESSAGE_KEY, it.key())));
-        headers.extend(self.option(MessageGroups, 0.7, |it| (MESSAGE_GROUP, it.pick(&["g1", "g1", "g2", "g/3 é"]))));
+        headers.extend(self.option(MessageGroups, 0.7, |it| (MESSAGE_GROUP, it.pick(&GROUPS))));
         headers.extend(self.option(Tasks, 0.7, |it| (TASK, it.task())));
         let reply_to = self.option(Requests, 0.08, |it| (it.usually(&[REPLY_TO], &["Reply-To"]), it.client()));
         let reply_to = reply_to.iter().map(|(header, client)| (*header, client.as_str()));

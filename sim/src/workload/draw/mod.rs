@@ -25,6 +25,7 @@ macro_rules! variant {
 mod access;
 mod actions;
 mod forgeries;
+mod incidents;
 mod jobs;
 mod messages;
 mod mqtt;

@@ -4,11 +4,13 @@ use restante_model::{Destination, Role};
 use restante_proto::limits::quota::ClusterQuota;
 use restante_proto::messaging::retention::Retention;
 use restante_proto::messaging::sharing::{Address, InboxSettings, Overflow, WhenFull};
+use restante_proto::queue::controls::QueueProblem;
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, build_id};
 use restante_proto::request::operation::{MembershipChange, Operation};
 use restante_proto::{Epoch, Id, Name, limits};
 
 use super::Draw;
+use super::incidents::DEFAULT_TASK;
 use crate::history::{BUILDS, DROPPED};
 use crate::plan::Feature::{
     self, AccessChanges, Delays, Deletion, Expiry, IdempotencyKeys, Jobs, Namespaces, Ordering, Queries, QueueLimits,
@@ -47,6 +49,7 @@ impl Draw<'_> {
         if let Some(change) = self.rate_for_schedules().filter(|_| self.uses(Quotas, 0.1)) {
             return Operation::Access(change);
         }
+        let incidents = self.on_incidents();
         variant!(self, Operation {
             self.on(Queues) * (4 + self.demand(Role::Queue)) => CreateQueue {
                 queue: self.new_name(Role::Queue),
@@ -68,7 +71,19 @@ impl Draw<'_> {
             },
             10 * jobs => CancelJob { queue: job_queue, job },
             10 * jobs => RunNow { queue: job_queue, job: self.maybe(0.7, |_| job) },
-            24 * queues * self.on(Tasks) => ChangeJobs(self.job_change()),
+            24 * (queues * self.on(Tasks) + incidents) => ChangeJobs(self.job_change()),
+            incidents * (3 + 8 * (self.on(Tasks) | self.on(Feature::MessageGroups))) => PauseJobs {
+                target: self.pause_target(&queue),
+                paused: self.is_pause(&queue),
+                queue,
+            },
+            3 * incidents => MuteProblem {
+                queue,
+                problem: self.maybe(0.7, |it| it.pick(&QueueProblem::ALL)),
+                muted: self.chance(0.7),
+                duration_ms: self.maybe(0.5, Self::millis),
+            },
+            6 * incidents => DisconnectConsumer { consumer: self.consumer_of(&queue), queue },
             5 * queues * self.on(Tasks) => PauseQueue { queue, duration_ms: self.pause_ms() },
             12 * schedules => PutSchedule { schedule: self.schedule(&new_schedule), name: new_schedule },
             7 * schedules => PauseSchedule { name: schedule, paused: self.chance(0.4) },
@@ -197,6 +212,10 @@ impl Draw<'_> {
         if self.plan.has(Feature::MessageGroups) {
             settings.extend(self.option(Tasks, 0.5, |it| QueueSetting::GroupConcurrencyLimit(Some(it.group_limit()))));
         }
+        if self.plan.mix.incidents > 0 {
+            settings.extend(self.maybe(0.3, |it| QueueSetting::JobTimeoutMs(Some(it.job_timeout_ms()))));
+            settings.extend(self.maybe(0.4, |it| QueueSetting::CancelledTtlMs(Some(it.millis()))));
+        }
         settings.extend(self.short_retries().into_iter().map(QueueSetting::Retry));
         settings
     }
@@ -230,9 +249,11 @@ impl Draw<'_> {
             3 * u32::from(self.plan.mix.deploys > 0) => DeclineTimeoutMs(self.maybe(0.8, Self::millis)),
             4 * self.on(Tasks) => GroupConcurrencyLimit(self.maybe(0.7, Self::group_limit)),
             2 * self.on(Tasks) => PrivateJobs(self.chance(0.4)),
-            2 * self.on(Tasks) => DefaultTask(self.maybe(0.7, |_| Name::new("readings.store").expect("a name"))),
+            2 * self.on(Tasks) => DefaultTask(self.maybe(0.7, |_| name(DEFAULT_TASK))),
             2 * self.on(Tasks) => UniquePerUser(self.chance(0.5)),
             2 * self.on(Tasks) => DropOldestResults(self.chance(0.7)),
+            4 * self.on_incidents() => JobTimeoutMs(self.maybe(0.7, Self::job_timeout_ms)),
+            3 * self.on_incidents() => CancelledTtlMs(self.maybe(0.8, Self::millis)),
         })
     }
 

@@ -8,6 +8,7 @@ use restante_proto::job::search::{JobFilter, JobSearch};
 use restante_proto::limits::usage::UsageQuery;
 use restante_proto::messaging::retention::Start;
 use restante_proto::messaging::sharing::Address;
+use restante_proto::monitoring::explanation::WhySubject;
 use restante_proto::monitoring::history::Subject;
 use restante_proto::monitoring::overview::{Listing, OverviewQuery, Sort};
 use restante_proto::request::query::{Answer, Query};
@@ -51,6 +52,8 @@ impl Draw<'_> {
             8 * tasks => JobDetails(self.job_ref()),
             3 * tasks => JobQueues(job),
             3 * tasks => Tasks(self.queue()),
+            20 * self.on_incidents() => Why(self.why_subject()),
+            3 * self.on_incidents() => Workers { after: self.after(Self::worker_position), limit },
             8 * queues * self.on(Feature::Dependencies) => Dependencies {
                 job: self.dependent(),
                 from: self.usually(&[0, 0, 0, 1, 2], &[u32::MAX]),
@@ -135,6 +138,10 @@ impl Draw<'_> {
                 found.take(DESCRIBED_JOBS_MAX).map(move |job| JobRef { queue: queue.clone(), id: job.info.id })
             })
         };
+        let explained = names(Role::Queue)
+            .map(WhySubject::Queue)
+            .chain(names(Role::Client).map(WhySubject::Inbox))
+            .chain(described(Feature::Tasks).map(WhySubject::Job));
         let schedules = model.schedules.values().filter(|it| it.owner.namespace == self.namespace);
         let subscribers = self.all(Role::Client).chain(self.all(Role::Queue)).map(|it| it.place().address);
         let overviews = [Listing::Queues, Listing::Topics, Listing::Clients].map(|listing| OverviewQuery {
@@ -172,6 +179,8 @@ impl Draw<'_> {
             job in described(Feature::Tasks) => JobDetails(job),
             job in described(Feature::Tasks) => JobQueues(job.id),
             job in described(Feature::Dependencies) => Dependencies { job, from: 0, limit, with_results: true },
+            subject in explained => Why(subject),
+            => Workers { after: None, limit },
             => Schedules { after: None, limit },
             _ in 0..self.on(Feature::Releases) => Releases { after: None, limit },
             schedule in schedules => Schedule(schedule.name.clone()),

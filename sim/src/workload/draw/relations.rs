@@ -51,7 +51,7 @@ impl Draw<'_> {
         }
     }
 
-    fn unique(&mut self) -> Unique {
+    pub(super) fn unique(&mut self) -> Unique {
         let mode = variant!(self, UniqueMode {
             1 => UntilStarted,
             1 => UntilEnded,

@@ -5,6 +5,7 @@ use amq_protocol::types::{AMQPValue, FieldTable};
 use restante_model::Role;
 use restante_proto::messaging::sharing::SendOptions;
 use restante_proto::request::query::{Answer, Query};
+use restante_proto::routing::dry_run::{DryRunRequest, DryRunSource};
 use restante_proto::routing::headers::{EXCHANGE, ROUTING_KEY};
 use restante_proto::routing::{
     Arguments, Binding, BindingTarget, ConnectionId, ExchangeDeclaration, ExchangeKind, GENERATED_QUEUE_PREFIX,
@@ -201,12 +202,26 @@ impl Draw<'_> {
                 after: self.maybe(0.3, |it| it.binding(None, 0.8)),
                 limit,
             },
+            8 * u32::from(self.model.feature_level >= FeatureLevel::V0_4) => DryRun(self.dry_run()),
             2 => Queue(self.routed_queue(None)),
             1 => Connections {
                 after: self.maybe(0.3, |it| it.any(it.model.connections.keys().copied())).flatten(),
                 limit,
             },
         })
+    }
+
+    fn dry_run(&mut self) -> DryRunRequest {
+        let mut headers = self.headers();
+        let source = if self.chance(0.5) {
+            DryRunSource::Topic(self.topic())
+        } else {
+            let exchange = self.published_exchange();
+            let key = self.routing_key(&exchange);
+            headers.extend([(EXCHANGE.to_owned(), exchange.clone()), (ROUTING_KEY.to_owned(), key)]);
+            DryRunSource::Exchange(exchange)
+        };
+        DryRunRequest { source, headers, payload_bytes: self.pick(&[0, 10, 1000, 100_000]) }
     }
 
     /// The part of [`Self::every_query`] that is about routing.

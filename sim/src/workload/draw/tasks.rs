@@ -41,20 +41,29 @@ impl Draw<'_> {
             until: self.maybe(0.15, |it| it.instant(0.5)),
             error: self.maybe(0.15, |it| it.usually(&["POISON", "fail", "\"disk\" &"], &[""]).to_owned()),
             text: self.maybe(0.15, |it| it.usually(&["M1", "0 ", "2"], &[""]).to_owned()),
+            ..JobFilter::default()
         };
+        let filter = self.narrow(filter);
         let from = self.maybe(0.3, |it| JobCursor::start(it.as_of()));
         Box::new(JobSearch { queue: self.queue(), filter, from, limit: self.pick(&[limit, limit, 0]) })
     }
 
     /// A step that names mostly jobs which its action can change.
     pub(super) fn job_change(&mut self) -> Box<JobChange> {
-        let action = variant!(self, JobAction { 3 => Retry, 1 => Cancel, 1 => Delete, 1 => RunNow, });
+        let action = variant!(self, JobAction {
+            3 => Retry,
+            1 + self.on_incidents() => Cancel,
+            1 => Delete,
+            1 => RunNow,
+            3 * self.on_incidents() => Requeue,
+        });
         let (queue, id) = self.job();
+        let among = self.changed_states(action);
         let count = self.pick(&[1, 2, 4, 30]);
-        let found = self.jobs_in(&queue, action.states().to_vec()).into_iter().map(|job| job.info.id);
+        let found = self.jobs_in(&queue, among.to_vec()).into_iter().map(|job| job.info.id);
         let mut jobs = Vec::from_iter(found.filter(|_| self.chance(0.7)).take(count));
         jobs.extend((jobs.is_empty() || self.chance(0.3)).then_some(id));
-        let states = self.states(action.states());
+        let states = self.states(among);
         let as_of = self.maybe(0.6, Self::as_of);
         Box::new(JobChange { queue, action, jobs, states, as_of })
     }

@@ -179,6 +179,11 @@ impl Fixture {
         it
     }
 
+    /// The id of the consumer that holds the lease, or 0 before there is a lease.
+    pub fn consumer(&self) -> u64 {
+        self.lease.split_once('-').map_or(0, |(id, _)| u64::from_str_radix(id, 16).expect("a lease"))
+    }
+
     /// Replaces the placeholders in `template`. Most are named as in the OpenAPI document's paths.
     pub fn fill(&self, template: &str) -> String {
         let names = [
@@ -203,6 +208,7 @@ impl Fixture {
             ("{epoch}", self.epoch.to_string()),
             ("{producer}", self.producer.to_string()),
             ("{lease}", self.lease.clone()),
+            ("{consumer}", self.consumer().to_string()),
             ("{job}", self.job.to_string()),
             ("{release}", self.release.to_string()),
             ("{before_release}", self.release.saturating_sub(1).to_string()),

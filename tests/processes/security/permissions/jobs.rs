@@ -29,6 +29,8 @@ fn sender_cannot_read_await_or_replace_the_job_of_another() {
         path.clone(),
         format!("{path}?details=false"),
         format!("{path}/dependencies"),
+        format!("{path}/why"),
+        format!("{path}/why"),
         format!("/v1/jobs/{id}"),
         format!("/v1/queues/jobs/jobs/{dead}"),
         format!("/v1/queues/jobs.dlq/jobs/{dead}"),

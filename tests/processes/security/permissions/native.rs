@@ -16,8 +16,10 @@ use restante_proto::messaging::session::{Replay, SessionChange, SessionSubscript
 use restante_proto::messaging::sharing::{
     AckAndSend, Address, Delivered, InboxSettings, ResultHeader, SendOptions, Target, WhenFull,
 };
+use restante_proto::monitoring::explanation::WhySubject;
 use restante_proto::monitoring::history::Subject;
 use restante_proto::monitoring::overview::{Listing, OverviewQuery, Sort};
+use restante_proto::queue::controls::PauseTarget;
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Settlement};
 use restante_proto::request::command::{Command, REPLY_TO, encode_content};
 use restante_proto::request::operation::{MembershipChange, Operation};
@@ -104,7 +106,7 @@ fn internal() -> Rule {
 }
 
 fn consumer_of(fixture: &Fixture) -> Id {
-    Id(fixture.lease.split_once('-').and_then(|(id, _)| u64::from_str_radix(id, 16).ok()).expect("a lease"))
+    Id(fixture.consumer())
 }
 
 #[rustfmt::skip]
@@ -252,6 +254,10 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::CancelScheduled { to: Address::Broadcast, id: None }, needs("manage client:*")),
         (Operation::CancelJob { queue: queue(), job: Id(fixture.job) }, manage().unless("send queue:{queue}")),
         (Operation::ChangeJobs(Box::new(JobChange { queue: queue(), action: JobAction::Delete, jobs: vec![Id(fixture.job)], states: vec![], as_of: None })), manage()),
+        (Operation::ChangeJobs(Box::new(JobChange { queue: queue(), action: JobAction::Requeue, jobs: vec![Id(fixture.job)], states: vec![], as_of: None })), manage()),
+        (Operation::PauseJobs { queue: queue(), target: PauseTarget::Group("acme".to_owned()), paused: true }, manage()),
+        (Operation::MuteProblem { queue: queue(), problem: None, muted: true, duration_ms: None }, manage()),
+        (Operation::DisconnectConsumer { queue: queue(), consumer: consumer_of(fixture) }, manage()),
         (Operation::PauseQueue { queue: queue(), duration_ms: 3_600_000 }, needs("consume queue:{queue}")),
         (Operation::RunNow { queue: queue(), job: Some(Id(fixture.job)) }, manage()),
         (Operation::RunNow { queue: queue(), job: None }, manage()),
@@ -356,6 +362,10 @@ fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (Query::JobQueues(Id(fixture.job)), needs("send queue:{queue}").unless("consume queue:{queue}").lists("{queue}")),
         (Query::Dependencies { job: names.job(fixture), from: 0, limit, with_results: true }, needs("send queue:{queue}").unless("consume queue:{queue}")),
         (Query::Jobs(Box::new(JobSearch { queue: queue(), filter: JobFilter::default(), from: None, limit })), needs("consume queue:{queue}")),
+        (Query::Why(WhySubject::Queue(queue())), monitor_queue()),
+        (Query::Why(WhySubject::Inbox(client())), monitor_client()),
+        (Query::Why(WhySubject::Job(names.job(fixture))), needs("send queue:{queue}").unless("consume queue:{queue}")),
+        (Query::Workers { after: Some((queue(), Id(0))), limit: 1 }, monitor_queue().lists("{queue}")),
         (Query::Tasks(queue()), monitor_queue()),
         (Query::LastWithKey { topic: topic(), key: "key".to_owned() }, needs("subscribe topic:{topic}")),
         (Query::Releases { after: None, limit }, needs("").owned()),

@@ -14,8 +14,10 @@ from .._message import DelayedMessage, Message, MessageOptions, Payload, encode
 from .._types import (
     ClientInfo,
     ConnectOptions,
+    ConsumerInfo,
     Counters,
     Duration,
+    Poller,
     PresenceChange,
     PublishAck,
     QueueInfo,
@@ -26,6 +28,7 @@ from .._types import (
     TopicInfo,
     Totals,
     WorkerOptions,
+    Workers,
 )
 from .access import Access
 from .admin import Admin
@@ -231,6 +234,14 @@ class Client(Handle):
     async def queues(self) -> list[QueueInfo]:
         """Lists the queues, sorted by name."""
         return decode(list[QueueInfo], await self._request("queues"))
+
+    async def workers(self) -> Workers:
+        """Lists the workers of all queues that the user may monitor."""
+        consumers, pollers = await self._request("workers")
+        return Workers(
+            [(queue, decode(ConsumerInfo, consumer)) for queue, consumer in consumers],
+            [(queue, decode(Poller, poller)) for queue, poller in pollers],
+        )
 
     async def find_job(self, id: int) -> list[JobHandle]:
         """Finds a job without its queue. The list is empty if the id is unknown. A publish can make several jobs."""

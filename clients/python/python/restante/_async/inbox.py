@@ -8,6 +8,7 @@ from typing import Unpack
 from .. import _native
 from .._background import Connection
 from .._decode import decode
+from .._explanation import Explanation
 from .._message import StoredMessage
 from .._types import Bookmark, Duration, InboxInfo, InboxSettings, Overflow, RetryOptions
 from .base import Source, Subscriber, ended
@@ -38,6 +39,10 @@ class Inbox(Subscriber):
     async def info(self) -> InboxInfo:
         """Returns the retry policy and the statistics."""
         return decode(InboxInfo, await self._call("info"))
+
+    async def why(self) -> Explanation:
+        """Counts the messages by the cause of their wait, and says what helps."""
+        return decode(Explanation, await self._call("why"))
 
     async def settings(self) -> InboxSettings:
         """Returns what `configure` has set."""

@@ -9,6 +9,7 @@ from .. import _arguments, _native
 from .._background import Connection
 from .._decode import decode
 from .._errors import invalid
+from .._explanation import Explanation
 from .._jobs import JobAction, JobCount, JobDetails, JobFilter, JobPage, TaskStats
 from .._message import QueuedMessage
 from .._types import Bookmark, ConsumerInfo, Duration, QueueInfo, QueueOptions, Redriven, WorkerOptions
@@ -50,6 +51,33 @@ class Queue(Subscriber):
     async def resume(self) -> None:
         """Undoes `pause` and `pause_for`."""
         await self.update(paused=False)
+
+    async def pause_jobs(self, *, task: str | None = None, group: str | None = None) -> None:
+        """Stops leasing the jobs of either one task or one group. Running ones continue. Up to 64 can be paused."""
+        await self._call("pause_jobs", (task, group))
+
+    async def resume_jobs(self, *, task: str | None = None, group: str | None = None) -> None:
+        """Undoes `pause_jobs`."""
+        await self._call("resume_jobs", (task, group))
+
+    async def why(self) -> Explanation:
+        """Counts the messages by the cause of their wait, follows each cause to its root, and says what helps."""
+        return decode(Explanation, await self._call("why"))
+
+    async def mute(self, problem: str | None = None, *, duration: Duration | None = None) -> None:
+        """Keeps the problem with this code, or else all of the queue's, from affecting the health and the alerts."""
+        await self._call("mute", problem, duration)
+
+    async def unmute(self, problem: str | None = None) -> None:
+        """Undoes `mute`, for one code or for all."""
+        await self._call("unmute", problem)
+
+    async def disconnect(self, consumer: ConsumerInfo | int) -> int:
+        """Ends one of the `consumers`, requeues the jobs that it holds, and returns their number.
+
+        A worker whose process still runs stops those jobs, and continues as a new consumer.
+        """
+        return int(await self._call("disconnect", consumer.id if isinstance(consumer, ConsumerInfo) else consumer))
 
     async def delete(self) -> int:
         """Deletes the queue, but not its dead-letter queue, and returns the number of its messages."""

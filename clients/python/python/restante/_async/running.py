@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeAlias
 
-from .. import _handling, _native
+from .. import _handling, _native, _slow_jobs
 from .._background import log
 from .job import Job
 from .waiting import wait
@@ -47,7 +47,7 @@ async def _cancel_when_interrupted(job: Job, task: asyncio.Task[Any]) -> None:
     task.cancel(await job.wait_for_interruption())
 
 
-async def run(worker: _native.Worker, handle: Callable[[Job], Coroutine[Any, Any, None]], concurrency: int) -> None:
+async def run(worker: _native.Worker, handle: Callable[[Job], Coroutine[Any, Any, bool]], concurrency: int) -> None:
     """The worker yields a job only while it has a free slot, so this does not need `concurrency`."""
     with _termination.delayed_by(worker):
         try:
@@ -58,30 +58,43 @@ async def run(worker: _native.Worker, handle: Callable[[Job], Coroutine[Any, Any
                 await wait(worker.close())
 
 
-async def _run_jobs(worker: _native.Worker, handle: Callable[[Job], Coroutine[Any, Any, None]]) -> None:
-    tasks: set[asyncio.Task[None]] = set()
+async def _run_jobs(worker: _native.Worker, handle: Callable[[Job], Coroutine[Any, Any, bool]]) -> None:
+    tasks: dict[asyncio.Task[bool], _slow_jobs.HandlerRun] = {}
+    slow_jobs = _slow_jobs.SlowJobs(log)
 
-    def end(job: _native.Delivery, slot: _native.Slot, task: asyncio.Task[None]) -> None:
-        tasks.discard(task)
+    async def watch() -> None:
+        while True:
+            await asyncio.sleep(_slow_jobs.CHECK_SECONDS)
+            slow_jobs.check(tasks.values)
+
+    def end(job: _native.Delivery, slot: _native.Slot, task: asyncio.Task[bool]) -> None:
+        current = tasks.pop(task)
         if task.cancelled():
             # A task that is cancelled before its first step has not settled its job.
             _handling.settle(job, asyncio.CancelledError())
+        elif task.exception() is None and task.result():
+            slow_jobs.record(current)
         slot.free()
 
+    watcher = asyncio.create_task(watch())
     try:
         while started := await wait(worker.next()):
             task = asyncio.create_task(handle(Job(started[0])), name=f"restante-job-{started[0].id}")
             task.add_done_callback(functools.partial(end, *started))
-            tasks.add(task)
+            stack = functools.partial(_slow_jobs.coroutine_stack, task.get_coro(), None)
+            tasks[task] = _slow_jobs.HandlerRun(started[0], stack)
     except asyncio.CancelledError:
         log.info("cancelled; finishing the running jobs")
         raise
     finally:
         worker.stop()
-        await _finish(tasks)
+        try:
+            await _finish(set(tasks))
+        finally:
+            watcher.cancel()
 
 
-async def _finish(tasks: set[asyncio.Task[None]]) -> None:
+async def _finish(tasks: set[asyncio.Task[bool]]) -> None:
     """Waits for the handlers. Only the second cancellation of the current task cancels them."""
     current = asyncio.current_task()
     assert current is not None

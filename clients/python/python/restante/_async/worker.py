@@ -49,8 +49,9 @@ class Worker(Resource):
 
     A return value that cannot be stored dead-letters the job at once, since a retry would only repeat the work.
 
-    If a job is cancelled, loses its lease or exceeds `job_timeout`, a task is cancelled. A thread cannot be, so it
+    If a job is cancelled or requeued, loses its lease or times out, a task is cancelled. A thread cannot be, so it
     should watch `Job.interruption`. Either keeps its slot, and the lease unless that is lost, until it has ended.
+    A job that runs unusually long without a `Job.progress` is logged with its stack.
     """
 
     _inner: _native.Worker
@@ -98,12 +99,12 @@ class Worker(Resource):
         async with self:
             await running.run(self._inner, self._handle, self._concurrency)
 
-    async def _handle(self, job: Job) -> None:
-        await handle(self._handlers[job.queue], job)
+    async def _handle(self, job: Job) -> bool:
+        return await handle(self._handlers[job.queue], job)
 
 
-async def handle(handler: running.Handler, job: Job) -> None:
-    """Calls the handler, and settles the job by how it has ended."""
+async def handle(handler: running.Handler, job: Job) -> bool:
+    """Calls the handler, and settles the job by how it has ended. Returns whether it has run to its end."""
     try:
         with job:
             try:
@@ -113,8 +114,10 @@ async def handle(handler: running.Handler, job: Job) -> None:
                     log.warning("job %d of queue %s was interrupted: %s", job.id, job.queue, interruption)
             if value is not None and not job.settled and not interruption:
                 await _deliver(job, value)
+            return not interruption
     except Exception:
         log.exception("job %d of queue %s failed in attempt %d", job.id, job.queue, job.attempt)
+    return False
 
 
 async def _deliver(job: Job, value: object) -> None:

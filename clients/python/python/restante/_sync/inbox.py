@@ -10,6 +10,7 @@ from typing import Unpack
 from .. import _native
 from .._background import Connection
 from .._decode import decode
+from .._explanation import Explanation
 from .._message import StoredMessage
 from .._types import Bookmark, Duration, InboxInfo, InboxSettings, Overflow, RetryOptions
 from .base import Source, Subscriber, ended
@@ -39,6 +40,10 @@ class Inbox(Subscriber):
     def info(self) -> InboxInfo:
         """Returns the retry policy and the statistics."""
         return decode(InboxInfo, self._call("info"))
+
+    def why(self) -> Explanation:
+        """Counts the messages by the cause of their wait, and says what helps."""
+        return decode(Explanation, self._call("why"))
 
     def settings(self) -> InboxSettings:
         """Returns what `configure` has set."""

@@ -13,6 +13,7 @@ from .._arguments import Destination
 from .._background import Connection
 from .._decode import decode
 from .._errors import Decline, Postpone, RejectedError, job_error, naming
+from .._explanation import Explanation
 from .._flow_format import GATE_TASK
 from .._jobs import Dependency, JobDetails
 from .._message import Message, Payload, encode_result
@@ -23,7 +24,7 @@ from .waiting import Pending, wait
 
 
 def job_details(data: Any) -> JobDetails:
-    return decode(JobDetails, data | data["info"])
+    return decode(JobDetails, data["job"] | data["job"]["info"] | {"reason": data["reason"]})
 
 
 class Job(Nackable):
@@ -254,7 +255,9 @@ class JobHandle(Handle):
         return job.result or JobResult(b"")
 
     def cancel(self) -> None:
-        """Removes the job from its queue. If it is running, its handler is interrupted, and cannot complete it.
+        """Cancels the job and those that depend on it. If it is running, its handler is interrupted.
+
+        `retry` undoes this until `JobDetails.retry_until`.
 
         Raises:
             RejectedError: It has already ended, and is not recorded as cancelled. The code is `"wrong_job_state"`.
@@ -270,8 +273,19 @@ class JobHandle(Handle):
         return bool(self._call("run_now"))
 
     def retry(self) -> bool:
-        """Returns a dead letter to its queue with new attempts, or ends a backoff. Returns whether it could."""
+        """Retries a dead letter with new attempts, ends a backoff, or undoes a `cancel`. Returns whether it could."""
         return bool(self._call("retry"))
+
+    def requeue(self) -> bool:
+        """Interrupts a running job without counting the attempt, and returns whether it was running.
+
+        The job is ready again once its handler has ended, or else when its lease has.
+        """
+        return bool(self._call("requeue"))
+
+    def why(self) -> Explanation:
+        """Explains why the job waits, or says that it does not."""
+        return decode(Explanation, self._call("why"))
 
     def delete(self) -> bool:
         """Removes a dead letter or a job that is not running, and leaves no record. Returns whether it could."""

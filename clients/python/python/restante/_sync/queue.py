@@ -11,6 +11,7 @@ from .. import _arguments, _native
 from .._background import Connection
 from .._decode import decode
 from .._errors import invalid
+from .._explanation import Explanation
 from .._jobs import JobAction, JobCount, JobDetails, JobFilter, JobPage, TaskStats
 from .._message import QueuedMessage
 from .._types import Bookmark, ConsumerInfo, Duration, QueueInfo, QueueOptions, Redriven, WorkerOptions
@@ -52,6 +53,33 @@ class Queue(Subscriber):
     def resume(self) -> None:
         """Undoes `pause` and `pause_for`."""
         self.update(paused=False)
+
+    def pause_jobs(self, *, task: str | None = None, group: str | None = None) -> None:
+        """Stops leasing the jobs of either one task or one group. Running ones continue. Up to 64 can be paused."""
+        self._call("pause_jobs", (task, group))
+
+    def resume_jobs(self, *, task: str | None = None, group: str | None = None) -> None:
+        """Undoes `pause_jobs`."""
+        self._call("resume_jobs", (task, group))
+
+    def why(self) -> Explanation:
+        """Counts the messages by the cause of their wait, follows each cause to its root, and says what helps."""
+        return decode(Explanation, self._call("why"))
+
+    def mute(self, problem: str | None = None, *, duration: Duration | None = None) -> None:
+        """Keeps the problem with this code, or else all of the queue's, from affecting the health and the alerts."""
+        self._call("mute", problem, duration)
+
+    def unmute(self, problem: str | None = None) -> None:
+        """Undoes `mute`, for one code or for all."""
+        self._call("unmute", problem)
+
+    def disconnect(self, consumer: ConsumerInfo | int) -> int:
+        """Ends one of the `consumers`, requeues the jobs that it holds, and returns their number.
+
+        A worker whose process still runs stops those jobs, and continues as a new consumer.
+        """
+        return int(self._call("disconnect", consumer.id if isinstance(consumer, ConsumerInfo) else consumer))
 
     def delete(self) -> int:
         """Deletes the queue, but not its dead-letter queue, and returns the number of its messages."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import inspect
 import signal
 import threading
@@ -11,6 +12,7 @@ from typing import Any, TypeAlias
 
 from .. import _native
 from .._background import log
+from .._slow_jobs import HandlerRun, SlowJobs, thread_stack
 from .job import Job
 from .waiting import wait
 
@@ -30,16 +32,23 @@ def call(handler: Handler, job: Job) -> object:
     return result
 
 
-def run(worker: _native.Worker, handle: Callable[[Job], None], concurrency: int) -> None:
+def run(worker: _native.Worker, handle: Callable[[Job], bool], concurrency: int) -> None:
     errors: list[BaseException] = []
+    running: set[HandlerRun] = set()
+    slow_jobs = SlowJobs(log)
+    tick = functools.partial(slow_jobs.check, running.copy)
 
     def serve(ended: threading.Event) -> None:
+        stack = functools.partial(thread_stack, threading.get_ident())
         try:
             while started := wait(worker.next()):
                 job, slot = started
+                running.add(current := HandlerRun(job, stack))
                 try:
-                    handle(Job(job))
+                    if handle(Job(job)):
+                        slow_jobs.record(current)
                 finally:
+                    running.discard(current)
                     slot.free()
         except BaseException as error:
             errors.append(error)
@@ -55,21 +64,21 @@ def run(worker: _native.Worker, handle: Callable[[Job], None], concurrency: int)
                 ended = threading.Event()
                 threading.Thread(target=serve, args=[ended], name=f"restante-worker-{index}", daemon=True).start()
                 threads.append(ended)
-            _join(threads)
+            _join(threads, tick)
         except BaseException:
             if not signalled:
                 worker.stop()
-                _join(threads)
+                _join(threads, tick)
             raise
     if errors:
         raise errors[0]
 
 
-def _join(threads: list[threading.Event]) -> None:
+def _join(threads: list[threading.Event], tick: Callable[[], None]) -> None:
     for ended in threads:
         # A signal that the system delivers to another thread does not interrupt the wait.
         while not ended.wait(0.1):
-            pass
+            tick()
 
 
 @contextmanager

@@ -51,8 +51,9 @@ class Worker(Resource):
 
     A return value that cannot be stored dead-letters the job at once, since a retry would only repeat the work.
 
-    If a job is cancelled, loses its lease or exceeds `job_timeout`, a task is cancelled. A thread cannot be, so it
+    If a job is cancelled or requeued, loses its lease or times out, a task is cancelled. A thread cannot be, so it
     should watch `Job.interruption`. Either keeps its slot, and the lease unless that is lost, until it has ended.
+    A job that runs unusually long without a `Job.progress` is logged with its stack.
     """
 
     _inner: _native.Worker
@@ -100,12 +101,12 @@ class Worker(Resource):
         with self:
             running.run(self._inner, self._handle, self._concurrency)
 
-    def _handle(self, job: Job) -> None:
-        handle(self._handlers[job.queue], job)
+    def _handle(self, job: Job) -> bool:
+        return handle(self._handlers[job.queue], job)
 
 
-def handle(handler: running.Handler, job: Job) -> None:
-    """Calls the handler, and settles the job by how it has ended."""
+def handle(handler: running.Handler, job: Job) -> bool:
+    """Calls the handler, and settles the job by how it has ended. Returns whether it has run to its end."""
     try:
         with job:
             try:
@@ -115,8 +116,10 @@ def handle(handler: running.Handler, job: Job) -> None:
                     log.warning("job %d of queue %s was interrupted: %s", job.id, job.queue, interruption)
             if value is not None and not job.settled and not interruption:
                 _deliver(job, value)
+            return not interruption
     except Exception:
         log.exception("job %d of queue %s failed in attempt %d", job.id, job.queue, job.attempt)
+    return False
 
 
 def _deliver(job: Job, value: object) -> None:

@@ -91,7 +91,8 @@ def _track(project: _Project, task: Task[..., Any], run: TaskRun) -> Iterator[No
         # Reading it through `current_job` keeps `TaskInterrupted` from being raised in a receiver.
         interruption = current_job().interruption
         settings = project.options_of(task).settings
-        if interruption == "cancelled" or (interruption == "timed_out" and _is_last_attempt(job, settings)):
+        is_last_timeout = interruption == "timed_out" and _is_last_attempt(job, settings)
+        if interruption and (is_last_timeout or _execution.current().is_cancelled()):
             record.interrupt_attempt(job.attempt, interruption)
             _discard_connections()
             finish(TaskResultStatus.FAILED)

@@ -7,16 +7,16 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Coroutine
-from types import CoroutineType, TracebackType
+from types import CoroutineType, FrameType, TracebackType
 from typing import Any, cast
 
-from .. import _arguments, _handling, _native, _polling
+from .. import _arguments, _handling, _native, _polling, _slow_jobs
 from .._async import running
 from .._async.job import Job as AsyncJob
 from .._errors import Decline, LeaseEndedError, Postpone, RestanteError, Retry, TaskInterrupted
 from .._flow_format import continued_as
 from .._sync.flow_reading import FlowReader
-from .._sync.job import Job
+from .._sync.job import Job, JobHandle
 from . import _current, _hooks, _spans
 from ._flows import Runnable
 from ._hooks import TaskRun
@@ -51,6 +51,7 @@ class WorkerState:
         self.owner = owner
         self.loop = EventLoop()
         self.jobs = 0
+        self.slow_jobs = _slow_jobs.SlowJobs(log)
         self._declines: set[str] = set()
 
     def is_new_decline(self, reason: str) -> bool:
@@ -71,6 +72,7 @@ class Execution(_current.RunningJob):
     was_interrupted = _is_reported = _is_permanent = False
     stop: Stop | None = None
     _run: TaskRun | None = None
+    _coroutine: Coroutine[Any, Any, object] | None = None
     # The context variables as they were inside the hooks, if the task has returned a call or a flow.
     _returned_in: contextvars.Context | None = None
 
@@ -153,6 +155,7 @@ class Execution(_current.RunningJob):
 
     async def complete(self, coroutine: Coroutine[Any, Any, object]) -> None:
         """Awaits the coroutine, and cancels it if the job is interrupted."""
+        self._coroutine = coroutine
         value = None
         error = None
         try:
@@ -165,6 +168,25 @@ class Execution(_current.RunningJob):
             await self.worker.loop.to_thread(lambda: self._finish(value, error))
         else:
             self._finish(value, error)
+
+    def stack(self) -> list[FrameType]:
+        """Where the job's code is now, from the outermost frame."""
+        if self.thread is None:
+            return _slow_jobs.coroutine_stack(self._coroutine, self.worker.loop.thread.ident)
+        return _slow_jobs.stack_of(self.greenlet.gr_frame) if self.greenlet else _slow_jobs.thread_stack(self.thread)
+
+    def is_cancelled(self) -> bool:
+        """Whether the job itself was cancelled. A requeue, a queue's timeout and a disconnect end only its attempt.
+
+        All four have the same interruption, so this asks the cluster. Without an answer, it assumes a cancel.
+        """
+        job = self.job
+        if job.interruption != "cancelled":
+            return False
+        try:
+            return JobHandle(self.worker.plan.tasks._connection, job.queue, job.id).info().ended
+        except RestanteError:
+            return True
 
     def _reject(self, error: BaseException) -> None:
         """Declines a job that other code might run, and dead-letters one that none could."""
@@ -219,8 +241,10 @@ class Execution(_current.RunningJob):
         except Exception as failure:
             # The task's exception or result is the application's object, which must not end the worker.
             outcome = self._fail(error := failure)
-        if error is None and log.isEnabledFor(logging.INFO):
-            log.info("%s finished in %.3f s", self, time.monotonic() - self.started)
+        if error is None:
+            self.worker.slow_jobs.record(self)
+            if log.isEnabledFor(logging.INFO):
+                log.info("%s finished in %.3f s", self, time.monotonic() - self.started)
         if self._run or self._end_span or self._end_report:
             self._report(outcome, error)
 
@@ -296,7 +320,7 @@ class Execution(_current.RunningJob):
                 raise ValueError("its job is a request, and a reply cannot wait for other jobs; use enqueue and result")
             elif self._task._codec.continues:
                 result = (self._returned_in or contextvars.copy_context()).run(value._enqueue_after, job)
-                if job.interruption == "cancelled":
+                if self.is_cancelled():
                     self._cancel_continuation(result)
             else:
                 # Below feature level 4, only the annotation makes the next step of a flow wait for the continuation.

@@ -10,6 +10,7 @@ from typing import Any, Generic, TypeVar, cast
 from .._async.flow_reading import FlowReader as AsyncFlowReader
 from .._async.job import JobHandle as AsyncJobHandle
 from .._background import Connection
+from .._explanation import Explanation
 from .._flow_format import Returned, Value, to_json
 from .._jobs import FlowProgress, JobDetails, JobRef
 from .._sync.enqueuing import Enqueued
@@ -151,12 +152,28 @@ class TaskHandle(Generic[R]):
         return await self._async_job.details()
 
     def retry(self) -> bool:
-        """Returns a dead-lettered job to its queue with new attempts, or ends a backoff. Returns whether it could."""
+        """Retries a dead letter with new attempts, ends a backoff, or undoes a `cancel`. Returns whether it could."""
         return self._job.retry()
 
     async def aretry(self) -> bool:
         """Like `retry`, for asyncio."""
         return await self._async_job.retry()
+
+    def requeue(self) -> bool:
+        """Interrupts a running job and runs it again, without counting the attempt. Returns whether it was running."""
+        return self._job.requeue()
+
+    async def arequeue(self) -> bool:
+        """Like `requeue`, for asyncio."""
+        return await self._async_job.requeue()
+
+    def why(self) -> Explanation:
+        """Explains why the job waits, or says that it does not."""
+        return self._job.why()
+
+    async def awhy(self) -> Explanation:
+        """Like `why`, for asyncio."""
+        return await self._async_job.why()
 
 
 class FlowHandle(Generic[R]):

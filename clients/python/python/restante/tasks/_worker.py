@@ -216,6 +216,7 @@ class Worker(WorkerState):
         if interrupted and time.monotonic() >= self._next_listing:
             self._stop_jobs(interrupted)
         self.hung = [it for it in interrupted if it.stop and it.stop.is_hung and it in self._running]
+        self.slow_jobs.check(self._running.copy)
         tick()
 
     def _blocker(self) -> Execution | None:

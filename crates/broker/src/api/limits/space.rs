@@ -120,6 +120,7 @@ fn is_neutral(operation: &Operation) -> bool {
             | Operation::UpdateQueue { .. }
             | Operation::RunNow { .. }
             | Operation::PauseQueue { .. }
+            | Operation::MuteProblem { .. }
             | Operation::PauseSchedule { .. }
             // Workers repeat it, and must be able to start on a full disk. A user has a small, fixed number of releases.
             | Operation::AnnounceRelease(_)

@@ -63,7 +63,11 @@ impl Broker {
         let report = local_report(&self.0.process, StatusDetail { disk: true, digest: false }).await;
         let node = self.0.process.node();
         let member = node.as_ref().map(|node| (&*node.replica, &*node.registry));
-        render_page(grants, self.metrics(), member, &report, &self.usage()).await
+        let problems = match member {
+            Some((replica, _)) => Box::pin(self.0.process.account_scans.cluster_problems(replica)).await.of_tenants,
+            None => Vec::new(),
+        };
+        render_page(grants, self.metrics(), member, &report, &self.usage(), &problems).await
     }
 }
 

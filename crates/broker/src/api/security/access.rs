@@ -7,6 +7,7 @@
 use restante_proto::messaging::consumer::{Attach, ConsumerSource};
 use restante_proto::messaging::session::{SessionChange, Source, is_assigned_name, is_private_name, plain_filters};
 use restante_proto::messaging::sharing::{Delivered, Recipients, Target, WhenFull};
+use restante_proto::monitoring::explanation::WhySubject;
 use restante_proto::monitoring::history::Subject;
 use restante_proto::request::command::Command;
 use restante_proto::request::query::Query;
@@ -248,10 +249,13 @@ fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode
         | Query::Schedule(_)
         | Query::Releases { .. }
         | Query::JobQueues(_)
+        | Query::Workers { .. }
         | Query::Overview(_) => return Ok(()),
         Query::Routing(query) => return query.authorize(checker),
         Query::Job { queue, .. } => Need::Jobs(queue),
-        Query::JobDetails(job) | Query::Dependencies { job, .. } => Need::Jobs(&job.queue),
+        Query::Why(WhySubject::Queue(queue)) => Need::On(Action::Monitor, Kind::Queue, queue),
+        Query::Why(WhySubject::Inbox(client)) => Need::On(Action::Monitor, Kind::Client, client),
+        Query::JobDetails(job) | Query::Dependencies { job, .. } | Query::Why(WhySubject::Job(job)) => Need::Jobs(&job.queue),
         Query::Jobs(search) => Need::On(Action::Consume, Kind::Queue, &search.queue),
         Query::LastValue(topic) | Query::LastWithKey { topic, .. } => Need::On(Action::Subscribe, Kind::Topic, topic),
         Query::Queue(queue) | Query::Tasks(queue) | Query::Consumers { queue, .. } => {

@@ -93,6 +93,9 @@ impl RequestSession {
                 break;
             }
             self.caller.report(Some(&self.node), || Ruling::Relayed(run.clone()));
+            if route.values().all(Vec::is_empty) {
+                self.metrics().mqtt.relay_unroutable.inc_by(messages.len() as u64);
+            }
             let own = route.remove(&self.node.replica.me.replica_id).unwrap_or_default();
             for (server, recipients) in route {
                 let (frames, copies) = remote.entry(server).or_default();

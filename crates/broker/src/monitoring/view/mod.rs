@@ -14,7 +14,7 @@ use restante_proto::wire::client::{ServerInfo, Status};
 use restante_proto::{Name, Timestamp};
 
 pub(crate) use self::shared::SharedSurveys;
-pub(crate) use self::verdict::{add_problems, add_tenant_problems, name_worst};
+pub(crate) use self::verdict::{add_problems, add_tenant_problems, name_worst_warning};
 
 /// The maximum number of events in a report and in a view.
 pub(crate) const EVENTS_MAX: usize = 100;

@@ -41,14 +41,26 @@ pub(crate) fn add_problems(view: &mut ClusterView, problems: Vec<Problem>) {
     (view.health, view.headline) = summarize(view);
 }
 
-/// Adds the problems of single namespaces and users, the worst first. They keep their severity, but do not change the
-/// cluster's health, so this must follow every [`add_problems`].
+/// Adds the problems of single namespaces, users and queues, which are ordered from the worst, and makes the headline speak of the
+/// work too. They do not change the health of the servers, so this must follow every [`add_problems`].
 pub(crate) fn add_tenant_problems(view: &mut ClusterView, problems: Vec<Problem>) {
-    if let Some((worst, others)) = problems.split_first().filter(|_| view.health == Health::Healthy) {
-        view.headline = format!("{}; {}", view.headline, name_worst(worst, others.len()));
-    }
+    let servers = &view.headline;
+    view.headline = match (view.health, name_worst_warning(&problems)) {
+        // All work stands still then, and the servers are the cause.
+        (Health::Unavailable, _) => servers.clone(),
+        (Health::Healthy, Some(work)) => format!("{work}; {servers}"),
+        (Health::Degraded, Some(work)) => format!("{servers}; {work}"),
+        (_, None) if problems.iter().any(|problem| problem.muted) => format!("{servers}; the problems of work are muted"),
+        (_, None) => format!("{servers}; no work is stuck"),
+    };
     view.problems.extend(problems);
-    view.problems.sort_by_key(|problem| Reverse(problem.severity));
+    view.problems.sort_by_key(|problem| (problem.muted, Reverse(problem.severity)));
+}
+
+/// States the first of `problems` that is at least a warning, and counts the other ones.
+pub(crate) fn name_worst_warning(problems: &[Problem]) -> Option<String> {
+    let mut warnings = problems.iter().filter(|problem| problem.severity > Info);
+    warnings.next().map(|worst| name_worst(worst, warnings.count()))
 }
 
 fn names<'a>(servers: impl Iterator<Item = &'a ServerView>) -> String {
@@ -252,7 +264,7 @@ fn summarize(view: &ClusterView) -> (Health, String) {
 }
 
 /// A headline that states the `worst` problem and counts the `others`.
-pub(crate) fn name_worst(worst: &Problem, others: usize) -> String {
+fn name_worst(worst: &Problem, others: usize) -> String {
     let worst = statement(&worst.message);
     match others {
         0 => worst.to_owned(),

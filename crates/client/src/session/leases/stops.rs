@@ -24,7 +24,7 @@ impl Stop {
 
 impl Leases {
     pub(in crate::session) fn on_handler_started(&mut self, tag: u64) {
-        self.handled.insert(tag);
+        self.handled.insert(tag, 0);
     }
 
     /// Ends the lease if its handler was interrupted.
@@ -32,7 +32,34 @@ impl Leases {
         self.handled.remove(&tag);
         if let Some(stop) = self.stops.remove(&tag).filter(|_| self.holds(tag)) {
             self.settle(tag, stop.settlement(), None);
+        } else if self.unconfirmed.contains(&tag) {
+            self.settle(tag, Settlement::Return, None);
         }
+    }
+
+    /// Prepares for the end of a worker's consumer that the cluster refuses to resume.
+    ///
+    /// If an operator has disconnected the consumer, each of its jobs waits until its lease is settled or has ended. The jobs without
+    /// a handler are therefore returned now, and the others when their handlers end. That has no effect if the leases have expired.
+    pub(in crate::session) fn on_resume_refused(&mut self) {
+        if !self.confirms_stops {
+            return;
+        }
+        let held = self.held.iter().flat_map(|(low, high)| low..=high);
+        let unsettled = held.filter(|tag| self.handled.contains_key(tag) && !self.finishing.contains(*tag));
+        self.unconfirmed = unsettled.collect();
+        self.give_back(|_, _| Some(Settlement::Return));
+        let in_transit = (self.received + 1..TAG_MAX).take(self.highest_prefetch as usize);
+        self.unsent.extend(in_transit.map(|tag| Entry::new(tag, Settlement::Return, None)));
+    }
+
+    /// Whether the end of a handler will be confirmed although its consumer has ended.
+    pub(in crate::session) fn is_unconfirmed(&self, tag: u64) -> bool {
+        self.unconfirmed.contains(&tag)
+    }
+
+    pub(in crate::session) fn has_unconfirmed(&self) -> bool {
+        !self.unconfirmed.is_empty()
     }
 
     /// Ends the leases of all interrupted handlers.
@@ -44,7 +71,7 @@ impl Leases {
 
     /// Interrupts a handler that runs and has not settled its job. Returns whether the lease now waits for its end.
     pub(in crate::session) fn interrupt(&mut self, tag: u64, interruption: Interruption, nack: Nack) -> bool {
-        let is_running = self.handled.contains(&tag) && self.holds(tag) && !self.finishing.contains(tag);
+        let is_running = self.handled.contains_key(&tag) && self.holds(tag) && !self.finishing.contains(tag);
         if is_running {
             if self.stops.get(&tag).is_none_or(|earlier| earlier.interruption == interruption) {
                 self.stops.insert(tag, Stop { interruption, nack });
@@ -65,7 +92,7 @@ impl Leases {
         // A job that has never arrived keeps its slot too.
         let others = (first..=last).rev().filter(|tag| !self.holds(*tag)).take(self.highest_prefetch as usize);
         for tag in [Vec::from_iter(others), held].concat() {
-            if !self.interrupt(tag, Interruption::Cancelled, Nack::Release) {
+            if !self.is_unconfirmed(tag) && !self.interrupt(tag, Interruption::Cancelled, Nack::Release) {
                 self.forget(Tag(tag).into(), Some(Interruption::Cancelled));
                 self.unsent.extend((!is_settled(tag)).then(|| Entry::new(tag, Settlement::Return, None)));
             }

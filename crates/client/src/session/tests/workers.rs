@@ -1,5 +1,6 @@
 //! Tests of workers.
 
+use restante_proto::messaging::consumer::ConsumerLink;
 use restante_proto::queue::{History, LeaseStatus, Nack, Settlement, Tags};
 
 use super::super::isolation::{DRAIN_MIN, TURN_IDLE_MAX};
@@ -344,6 +345,39 @@ fn cancellation_is_confirmed_when_no_handler_runs() {
     );
     it.finish(running);
     assert_eq!(it.given_back(), [(0, 1, RETURN)]);
+}
+
+#[test]
+fn disconnected_consumer_returns_each_job_once_no_handler_runs_it() {
+    let mut it = Fixture::new(1, WorkerOptions::new(2));
+    it.lease(0, [1, 2]);
+    let running = it.start(1);
+    it.harness.reply(&Reply::ConsumerDetached(ConsumerLink { consumer: Id(1), epoch: Epoch(0), connection: 1 }));
+    let [Sent::Consume { request_id, .. }] = it.harness.commands()[..] else { panic!("no resume") };
+    it.harness.reply(&Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::ConsumerEnded });
+    it.answer();
+    assert_eq!(it.given_back(), [2, 3, 4].map(|tag| (0, tag, RETURN)), "one is prefetched, and two may be in transit");
+
+    it.harness.reply(&Reply::LeasesExpired { consumer: Id(1), tags: running.lease.tag.into(), cancelled: true });
+    it.harness.session.settle_lease(running.lease, Some(Nack::Release), None);
+    it.answer();
+    assert_eq!(it.given_back(), [], "the handler still runs");
+    it.finish(running);
+    assert_eq!(it.given_back(), [(0, 1, RETURN)]);
+    assert!(it.harness.session.jobs.leases.is_empty());
+}
+
+#[test]
+fn requeued_job_starts_again_once_its_stop_is_confirmed() {
+    let mut it = Fixture::new(1, WorkerOptions::new(1));
+    it.lease(0, [1]);
+    let first = it.start(1);
+    it.harness.reply(&Reply::LeasesExpired { consumer: Id(1), tags: first.lease.tag.into(), cancelled: true });
+    it.finish(first);
+    assert_eq!(it.given_back(), [(0, 1, RETURN)]);
+    it.lease(0, [1]);
+    let second = it.start(1);
+    assert_eq!(it.harness.session.interrupted(second.lease), None);
 }
 
 #[test]

@@ -9,6 +9,8 @@ const ID_RECORDS = [
   ["outbox.records", "enqueued"],
 ];
 
+const QUEUES_PER_REQUEST = 500;
+
 /** The number of jobs in some groups of a count. */
 export const sum = (groups) => groups.reduce((total, { jobs }) => total + jobs, 0);
 
@@ -21,6 +23,37 @@ export async function searchJobs(get, url, { cursor, limit, requests }) {
     cursor = page.next;
   } while (cursor && jobs.length < limit && --requests > 0);
   return { jobs, next: cursor };
+}
+
+const holdsJobs = ({ stats, results, dead_letters, cancelled_jobs = 0 }) =>
+  stats.ready + stats.in_flight + stats.blocked + stats.retrying + stats.delayed + results + dead_letters + cancelled_jobs > 0;
+
+/**
+ * Like `searchJobs`, through the queues in name order. It skips those that the user may not consume, and the default dead-letter queues,
+ * whose jobs are found under their origins. `next` is `{ after, queue, cursor }`: the last finished queue, and the place in the following one.
+ */
+export async function searchAllQueues(get, filter, { position = {}, limit, requests }) {
+  const jobs = [];
+  let { after } = position;
+  for (;;) {
+    const { queues, more } = await get(withQuery("queues", { after, limit: QUEUES_PER_REQUEST }));
+    for (const queue of queues) {
+      const { name } = queue;
+      if (holdsJobs(queue) && (!name.endsWith(".dlq") || name.endsWith(".inbox.dlq"))) {
+        let cursor = name === position.queue ? position.cursor : undefined;
+        do {
+          if (jobs.length >= limit || requests-- <= 0) return { jobs, next: { after, queue: name, cursor } };
+          const url = withQuery(path`queues/${name}/jobs`, { ...filter, cursor, limit: limit - jobs.length });
+          const page = await get(url).catch((error) => ([403, 404].includes(error.status) ? { jobs: [] } : Promise.reject(error)));
+          jobs.push(...page.jobs);
+          cursor = page.next;
+        } while (cursor);
+      }
+      after = name;
+    }
+    if (!more) return { jobs };
+    if (requests-- <= 0) return { jobs, next: { after } };
+  }
 }
 
 /** Adds up the counts at `url`. Returns `{ groups, start, isPartial }`, with the largest group first. */

@@ -37,6 +37,22 @@ export function indentJson(json) {
   });
 }
 
+const STEP = /^\[\s*(\{.*\})\s*,\s*(\{\s*"input"\s*:[^{}]*\})\s*\]$/s;
+const STEP_INPUTS = { result: "the previous result", results: "the previous results" };
+
+/**
+ * Reads the payload of a flow's step as `{ arguments, input }`, or returns nothing for any other payload. `arguments` is the exact JSON
+ * text of its own arguments. `input` is `{ name, source }` if its worker adds one.
+ */
+export function parseStep(payload) {
+  const [, own, how] = payload?.match(STEP) ?? [];
+  if (!own || !isJson(own) || !isJson(how)) return undefined;
+  const { input, into } = JSON.parse(how);
+  if (input === "none") return { arguments: own };
+  const isKnown = Object.hasOwn(STEP_INPUTS, input) && typeof into === "string";
+  return isKnown ? { arguments: own, input: { name: into, source: STEP_INPUTS[input] } } : undefined;
+}
+
 /** The exact bytes of a message's payload. */
 export function bytesOf({ payload, payload_base64 }) {
   if (payload_base64 == null) return new TextEncoder().encode(payload ?? "");

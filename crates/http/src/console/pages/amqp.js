@@ -7,6 +7,7 @@ import { go, href } from "../lib/router.js";
 import { isAdmin, maySome, useMay } from "../lib/session.js";
 import { DetailPage, Link } from "../parts/detail.js";
 import { Bindings } from "../parts/routing.js";
+import { askDryRun } from "../parts/send.js";
 import { Badge, Button, Card, Empty, Figures, PageHeader, Tabs, Time, Value } from "../ui/basics.js";
 import { ask } from "../ui/dialog.js";
 import { PagedTable } from "../ui/table.js";
@@ -92,7 +93,9 @@ export function Exchange({ name }) {
       <${Bindings} title="Bindings from other exchanges" scope=${{ target: name, target_type: "exchange" }} />`;
     return {
       badges: badges.filter(Boolean).map((text) => html`<${Badge}>${text}<//>`),
-      actions: mayDelete && html`<${Button} icon="trash" label="Delete exchange" onClick=${() => remove(exchange)} />`,
+      actions: html`
+        <${Button} onClick=${() => askDryRun(name)}>Dry run<//>
+        ${mayDelete && html`<${Button} icon="trash" label="Delete exchange" onClick=${() => remove(exchange)} />`}`,
       summary: html`<${Figures} figures=${figures} />`,
       tabs: [{ id: "bindings", content: bindings }],
     };

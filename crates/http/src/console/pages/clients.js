@@ -3,7 +3,7 @@ import { change, ensure, path, withQuery } from "../lib/api.js";
 import { age, plural, rate } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
-import { go } from "../lib/router.js";
+import { go, href } from "../lib/router.js";
 import { maySome, useMay } from "../lib/session.js";
 import { BacklogFigures, columns, depthOf } from "../parts/backlog.js";
 import { Counters, DetailPage, Link, OVERFLOW_FIELD, RETRY_FIELDS, Settings, purge } from "../parts/detail.js";
@@ -12,6 +12,7 @@ import { Listing, useRow } from "../parts/listing.js";
 import { MESSAGES_PER_PAGE, MessageBrowser, Delayed } from "../parts/messages.js";
 import { compose } from "../parts/send.js";
 import { Subscriptions } from "../parts/subscriptions.js";
+import { WhyMessagesWait } from "../parts/why.js";
 import { Badge, Button, Empty, Loaded, PageHeader, Value } from "../ui/basics.js";
 import { ask } from "../ui/dialog.js";
 import { DeadLetters } from "./queues.js";
@@ -33,6 +34,7 @@ const COLUMNS = [
   { title: "State", kind: "wide", cell: (client) => html`<${State} client=${client} />` },
   { title: "Server", kind: "widest", cell: ({ server }) => server },
   columns.depth,
+  columns.delayed,
   columns.oldest,
   columns.received,
   { ...columns.acked, kind: "number widest" },
@@ -68,12 +70,13 @@ export function Clients({ cluster }) {
       },
     });
   return html`
-    <${PageHeader} title="Clients">
+    <${PageHeader} title="Clients"
+      description=${html`Registered names, each with an inbox. Those who consume queues are under <a href=${href("workers")}>Workers</a>.`}>
       ${maySome("manage", "client") && html`
         <${Button} kind="primary" icon="plus" onClick=${register}>Register client<//>`}
     <//>
     <${Listing} kind="clients" columns=${COLUMNS} filters=${FILTERS} defaultSort="depth"
-      summary=${(totals) => `${plural(totals.depth, "message")} waiting · ${rate(totals.received_per_minute)} in`}
+      summary=${(totals) => `${plural(totals.depth, "message")} in the backlog · ${rate(totals.received_per_minute)} in`}
       empty=${html`
         <${Empty} icon="users" title="No clients">
           A client is a name with an inbox. Register two, and send a message from one to the other.
@@ -183,7 +186,10 @@ export function Client({ name, tab, cluster }) {
         {
           id: "activity",
           title: "Activity",
-          content: html`<${History} scope=${{ client: name }} /><${Counters} counters=${stats.counters} />`,
+          content: html`
+            <${WhyMessagesWait} url=${path`clients/${name}/inbox/why`} />
+            <${History} scope=${{ client: name }} />
+            <${Counters} stats=${stats} />`,
         },
         mayConsume && {
           id: "delayed",

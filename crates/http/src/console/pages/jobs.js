@@ -1,17 +1,37 @@
-// The failed jobs of all queues, and the page of one job.
+// The search and the failed jobs of all queues, and the page of one job.
 import { path } from "../lib/api.js";
 import { NONE, dateTime, duration, number, plural, relative, size } from "../lib/format.js";
 import { findJobs } from "../lib/jobs.js";
+import { parseStep } from "../lib/payload.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { href } from "../lib/router.js";
 import { useMay } from "../lib/session.js";
+import { delayedOf } from "../parts/backlog.js";
+import { pauseJobs, resumeJobs } from "../parts/controls.js";
 import { Link } from "../parts/detail.js";
 import { Graph } from "../parts/graph.js";
-import { FAILURE_POLICIES, JobActions, JobLookup, JobState, jobHref, originOf, searchHref } from "../parts/jobs.js";
+import {
+  ACTIONS,
+  FAILURE_POLICIES,
+  JobLookup,
+  JobState,
+  REASONS,
+  RunNow,
+  affectedJobs,
+  cancel,
+  jobHref,
+  originOf,
+  remove,
+  requeue,
+  retry,
+  searchHref,
+} from "../parts/jobs.js";
 import { Failure, Payload } from "../parts/messages.js";
+import { AllJobs, useFilter } from "../parts/search.js";
 import { Failures } from "../parts/tasks.js";
-import { Card, Empty, Facts, Forbidden, Loaded, Notice, PageHeader, Value } from "../ui/basics.js";
+import { WhyJobWaits } from "../parts/why.js";
+import { Badge, Button, Card, Empty, Facts, Forbidden, Loaded, Notice, PageHeader, Value } from "../ui/basics.js";
 import { Table } from "../ui/table.js";
 
 /** Number of queues that are listed, and of those whose failures are counted. */
@@ -21,14 +41,18 @@ const QUEUES_COUNTED = 5;
 function countColumn(title, kind, state, countOf = ({ stats }) => stats[state]) {
   function cell(queue) {
     const value = html`<${Value} of=${countOf(queue)} format=${number} />`;
-    return countOf(queue) > 0 ? html`<a href=${searchHref(queue.name, { state })}>${value}</a>` : value;
+    // A chosen dead-letter queue may hold the messages of other queues too, which only its own list has.
+    const isShared = state === "dead_lettered" && originOf(queue.dead_letter_queue) !== queue.name;
+    const list = isShared ? href("queues", queue.dead_letter_queue, "messages") : searchHref(queue.name, { state });
+    return countOf(queue) > 0 ? html`<a href=${list}>${value}</a>` : value;
   }
   return { title, kind: `number ${kind}`, cell };
 }
 
 const QUEUE_COLUMNS = [
   { title: "Queue", kind: "name", cell: ({ name }) => html`<a href=${searchHref(name)}>${name}</a>` },
-  countColumn("Delayed or waiting", "wide", "delayed,waiting", ({ stats }) => stats.delayed),
+  countColumn("Waiting", "wide", "waiting", ({ waiting = 0 }) => waiting),
+  countColumn("Delayed", "widest", "delayed", delayedOf),
   countColumn("Blocked", "widest", "blocked"),
   countColumn("Ready", "wide", "ready"),
   countColumn("In flight", "wide", "in_flight"),
@@ -52,16 +76,18 @@ async function readQueues(get) {
 function QueueFailures({ name }) {
   const mayConsume = useMay("consume", "queue", name);
   const mayManage = useMay("manage", "queue", name);
-  return mayConsume && html`<${Failures} queue=${name} title="Failures in ${name}" mayManage=${mayManage} areExpected />`;
+  return mayConsume && html`<${Failures} queue=${name} title="Failures in ${name}" mayManage=${mayManage} />`;
 }
 
 export function Jobs() {
   const resource = useResource("queues", { read: readQueues });
-  const failing = resource.data?.filter(failedIn).slice(0, QUEUES_COUNTED) ?? [];
+  const filter = useFilter();
+  const failing = (Object.keys(filter).length === 0 && resource.data?.filter(failedIn).slice(0, QUEUES_COUNTED)) || [];
   return html`
     <${PageHeader} title="Jobs"><${JobLookup} /><//>
+    <${AllJobs} filter=${filter} />
     ${failing.map(({ name }) => html`<${QueueFailures} key=${name} name=${name} />`)}
-    <${Card} title="Jobs by queue" description="Choose a queue to search its jobs." actions=${html`<a href=${href("queues")}>All queues</a>`}>
+    <${Card} title="Jobs by queue" description="Choose a queue to list and change its jobs." actions=${html`<a href=${href("queues")}>All queues</a>`}>
       <${Loaded} resource=${resource}>
         ${(queues) => (queues.length > 0
           ? html`<${Table} label="Jobs by queue" columns=${QUEUE_COLUMNS} rows=${queues} rowKey=${({ name }) => name} />`
@@ -91,13 +117,20 @@ const ATTEMPT_COLUMNS = [
 ];
 
 function factsOf(job) {
-  const { queue, id, task, attempts, history = [], wait, replaced_by } = job;
+  const { queue, id, attempts, history = [], wait, replaced_by } = job;
   const instant = (at) => at != null && html`${dateTime(at)}<span class="muted line">${relative(at)}</span>`;
   const hasFirstAttempt = history.length > 0 && history.filter(({ error }) => error != null).length >= attempts;
+  const filterBy = (name, text = job[name]) =>
+    job[name] != null && html`<a href=${searchHref(queue, { [name]: job[name] })} title="Show all such jobs">${text}</a>`;
   return [
     ["Id", String(id)],
-    ["Task", task && html`<a href=${searchHref(queue, { task })}>${task}</a>`],
+    ["Task", filterBy("task")],
     ["Queue", html`<${Link} kind="queue" name=${queue} />`],
+    ["Group", filterBy("group")],
+    ["Ordering key", filterBy("key")],
+    ["Priority", filterBy("priority")],
+    ["Unique key hash", filterBy("unique_key")],
+    ["Reason for waiting", filterBy("reason", REASONS[job.reason])],
     ["Worker", job.worker ?? job.consumer],
     ["Progress", job.progress],
     ["Failed attempts", number(attempts)],
@@ -113,24 +146,57 @@ function factsOf(job) {
 function Arguments({ job }) {
   const { id, queue, payload, payload_base64, payload_bytes, payload_truncated } = job;
   const isHidden = !payload && !payload_base64;
+  const step = parseStep(payload);
+  const description = step?.input
+    ? `The worker adds the argument “${step.input.name}”: ${step.input.source}.`
+    : payload_truncated && !isHidden && `Only the start of ${size(payload_bytes)} is shown.`;
   return html`
-    <${Card} title="Arguments" description=${payload_truncated && !isHidden && `Only the start of ${size(payload_bytes)} is shown.`}>
+    <${Card} title="Arguments" description=${description}>
       ${isHidden
         ? html`<${Forbidden} permission="consume queue:${queue}" />`
-        : html`<div class="padded"><${Payload} key=${payload_truncated} what="Arguments" file="job-${id}" message=${job} /></div>`}
+        : html`<div class="padded"><${Payload} key=${payload_truncated} what="Arguments" file="job-${id}" message=${step ? { payload: step.arguments } : job} /></div>`}
     <//>`;
 }
 
+function Cancelled({ job }) {
+  const { retry_until: until, affected, replaced_by } = job;
+  if (replaced_by) return null;
+  if (!until) return html`<${Notice} title="This job cannot be retried.">Its queue does not keep it any more.<//>`;
+  return html`
+    <${Notice} title="This job can be retried until ${dateTime(until)}.">
+      That is ${relative(until)}.${affected > 0 && ` A retry also brings back ${affectedJobs(job)}.`}
+    <//>`;
+}
+
+function JobActions({ job }) {
+  const { queue, id, state, ended, cause, retry_until } = job;
+  const mayManage = useMay("manage", "queue", queue);
+  const { data, error } = useResource(mayManage ? path`queues/${queue}` : null);
+  const { pauses = [], settings } = data ?? {};
+  function pauseButton(kind) {
+    const target = { [kind]: job[kind] };
+    return pauses.some((pause) => pause[kind] === job[kind])
+      ? html`<${Button} icon="play" onClick=${() => resumeJobs(queue, target)}>Resume ${kind}<//>`
+      : html`<${Button} icon="pause" onClick=${() => pauseJobs(queue, target)}>Pause ${kind}<//>`;
+  }
+  return mayManage && Boolean(data ?? error) && html`
+    ${!ended && ["task", "group"].filter((kind) => job[kind] != null).map(pauseButton)}
+    ${ACTIONS.run_now.states.includes(state) && html`<${RunNow} queue=${queue} job=${id} kind="" />`}
+    ${!ended && html`<${Button} kind="danger" icon="x" onClick=${() => cancel(job, settings)}>Cancel job<//>`}
+    ${state === "in_flight" && cause !== "stopping" && html`<${Button} icon="undo-2" onClick=${() => requeue(job)}>Requeue job<//>`}
+    ${(state === "dead_lettered" || retry_until) && html`
+      <${Button} kind="danger" icon="trash" onClick=${() => remove(job)}>Delete job<//>
+      <${Button} kind="primary" icon="undo-2" onClick=${() => retry(job)}>Retry job<//>`}`;
+}
+
 function JobDetails({ job }) {
-  const { id, state, error, attempts, history = [], wait, result, result_base64 } = job;
+  const { id, state, error, attempts, history = [], result, result_base64 } = job;
   const omitted = attempts - history.filter(({ error }) => error != null).length;
   return html`
     <div class="job stack">
       ${error && html`<div><${Failure} error=${error} /></div>`}
-      ${state === "waiting" && wait?.failed > 0 && wait.on_failure === "wait" && html`
-        <${Notice} tone="warning" title="${plural(wait.failed, "dependency has", "dependencies have")} failed.">
-          Retry the failed jobs, and this one continues by itself. More workers would not help.
-        <//>`}
+      ${state === "cancelled" && html`<${Cancelled} job=${job} />`}
+      ${!job.ended && html`<${WhyJobWaits} job=${job} />`}
       <${Card} title="Details"><${Facts} facts=${factsOf(job)} /><//>
       <${Graph} job=${job} />
       <div class="pair">
@@ -156,7 +222,7 @@ export function Job({ name: id }) {
   if (job && job.state !== "forgotten") {
     return html`
       <${PageHeader} title=${job.task ?? `${job.wait?.is_barrier ? "Barrier" : "Job"} ${job.id}`} parent=${parent}
-        badges=${html`<${JobState} state=${job.state} />`}><${JobActions} job=${job} /><//>
+        badges=${html`<${JobState} state=${job.state} />${job.cause === "stopping" && html`<${Badge} tone="warning">Stopping<//>`}`}><${JobActions} job=${job} /><//>
       <${JobDetails} job=${job} />`;
   }
   const choices = (jobs) => html`

@@ -134,7 +134,7 @@ function Retained() {
     { title: "Stored", kind: "number", cell: ({ bytes }) => (bytes == null ? NONE : size(bytes)) },
     ...(maySome("manage", "topic") ? [{ kind: "buttons", cell: button }] : []),
   ];
-  const empty = html`<${Empty} icon="radio-tower" title="No retained messages">A publish with RETAIN leaves one here.<//>`;
+  const empty = html`<${Empty} icon="radio-tower" title="No MQTT retained messages">A publish with RETAIN leaves one here.<//>`;
   return html`
     ${topic != null && html`<${Message} key=${topic} topic=${topic} />`}
     <${Card} title="Topic tree" description=${html`<${Ancestors} branch=${branch} />`}>
@@ -147,7 +147,7 @@ export function Mqtt({ name }) {
   const current = name === "retained" ? name : "sessions";
   const tabs = [
     { id: "sessions", title: "Sessions", href: href("mqtt") },
-    { id: "retained", title: "Retained messages", href: treeLink({}) },
+    { id: "retained", title: "MQTT retained messages", href: treeLink({}) },
   ];
   return html`
     <${PageHeader} title="MQTT" />

@@ -1,33 +1,23 @@
-// The first page answers, in this order: is it healthy, how is the traffic, what is stuck, and what happened.
+// The first page answers, in this order: is it healthy, what is wrong, how is the traffic, and what happened.
 import { path } from "../lib/api.js";
 import { age, label, number, plural } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { href } from "../lib/router.js";
 import { identity, useMay } from "../lib/session.js";
-import { Advice, LARGE_BACKLOG, QueueName, QueueStatus, byUrgency, columns, diagnose, hasTraffic } from "../parts/backlog.js";
+import { columns, hasTraffic, queueColumns } from "../parts/backlog.js";
 import { Events, ServerState, Verdict } from "../parts/cluster.js";
 import { Link } from "../parts/detail.js";
 import { History } from "../parts/history.js";
+import { useQueueProblems } from "../parts/problems.js";
 import { Card, Empty, Loaded, PageHeader, Value } from "../ui/basics.js";
 import { Table } from "../ui/table.js";
 import { Permissions } from "./account.js";
 
 const ROWS = 5;
-/** Number of queues that are examined in each order. */
-const CANDIDATES = 20;
-const FINDINGS_MAX = 5;
 const INTERVAL_MS = 3000;
 
-const NAME = { title: "Queue", kind: "name", cell: (queue) => html`<${QueueName} queue=${queue} />` };
-const STUCK_COLUMNS = [
-  NAME,
-  { title: "Status", kind: "wide", cell: (queue) => html`<${QueueStatus} queue=${queue} />` },
-  columns.depth,
-  columns.oldest,
-];
-const BUSY_COLUMNS = [
-  NAME,
+const RATE_COLUMNS = [
   { ...columns.received, kind: "number" },
   { ...columns.acked, kind: "number" },
   { ...columns.depth, kind: "number wide" },
@@ -47,20 +37,6 @@ const SERVER_COLUMNS = [
 ];
 
 const useListing = (kind, query) => useResource(`overview/${kind}?${query}`, { intervalMs: INTERVAL_MS });
-
-function queueFinding(queue) {
-  const finding = diagnose(queue);
-  const message = html`Queue <${Link} kind="queue" name=${queue.name} /> ${finding.message}`;
-  return { tone: "warning", message, action: html`<${Advice} ...${finding} />` };
-}
-
-function inboxFinding({ name, depth }) {
-  return {
-    tone: "warning",
-    message: html`No consumer reads the inbox of <${Link} kind="client" name=${name} />, which holds ${plural(depth, "message")}`,
-    action: "Start its consumer. If it is no longer needed, deregister the client.",
-  };
-}
 
 function ListCard({ title, kind = "queues", sort, resource, rows, columns, empty }) {
   return html`
@@ -95,41 +71,27 @@ export function Overview({ cluster }) {
   const { monitors_cluster, namespace } = identity();
   const status = useResource(monitors_cluster ? null : "status/namespace", { intervalMs: INTERVAL_MS });
   const seesNamespace = [useMay("monitor", "queue", "*"), useMay("monitor", "client", "*")].every(Boolean);
-  const [oldest, stalled, deepest] = ["age", "stall", "depth"].map((sort) =>
-    useListing("queues", `sort=${sort}&backlog=true&limit=${CANDIDATES}`),
-  );
+  const queue = queueColumns(useQueueProblems());
+  const deepest = useListing("queues", `sort=depth&backlog=true&limit=${ROWS}`);
   const busiest = useListing("queues", `sort=rate&limit=${ROWS}`);
   const inboxes = useListing("clients", `sort=depth&backlog=true&limit=${ROWS}`);
 
-  const candidates = [oldest, stalled, deepest].flatMap(({ data }) => data?.items ?? []);
-  const stuck = [...new Map(candidates.map((queue) => [queue.name, queue])).values()]
-    .sort((one, other) => byUrgency(diagnose(one), diagnose(other)))
-    .slice(0, ROWS);
-  // The verdict itself lists the queues that their results have stopped.
-  const urgent = stuck.filter((queue) => diagnose(queue)?.tone === "bad" && queue.limited_by !== "results");
   const fullest = inboxes.data?.items ?? [];
-  const unread = fullest.filter(
-    ({ depth, state, stats }) => depth >= LARGE_BACKLOG && state !== "online" && stats.acked_per_minute === 0,
-  );
-  const findings = [
-    ...urgent.slice(0, FINDINGS_MAX).map(queueFinding),
-    ...unread.slice(0, FINDINGS_MAX).map(inboxFinding),
-  ];
   const busy = busiest.data?.items.filter(({ stats }) => hasTraffic(stats));
 
   const totals = useResource(seesNamespace ? path`namespaces/${namespace}` : null, { intervalMs: INTERVAL_MS }).data;
   const counts = totals && ["queue", "topic", "client"].map((kind) => plural(totals[`${kind}s`], kind)).join(" · ");
   return html`
     <${PageHeader} title="Overview"><span class="muted">${counts}</span><//>
-    <${Verdict} cluster=${monitors_cluster ? cluster : status} findings=${stalled.error ? [] : findings} />
+    <${Verdict} cluster=${monitors_cluster ? cluster : status} />
     ${seesNamespace && html`<${History} scope=${{}} />`}
     ${!seesNamespace && monitors_cluster && html`<${History} scope=${{ scope: "cluster" }} />`}
     <div class="pair">
-      <${ListCard} title="Most stuck queues" sort="age"
-        resource=${oldest} rows=${stuck} columns=${STUCK_COLUMNS}
+      <${ListCard} title="Largest backlogs" sort="depth"
+        resource=${deepest} rows=${deepest.data?.items} columns=${[queue.name, queue.status, columns.depth, columns.oldest]}
         empty=${html`<${Empty} icon="circle-check" title="No queue has a backlog" />`} />
       <${ListCard} title="Busiest queues" sort="rate"
-        resource=${busiest} rows=${busy} columns=${BUSY_COLUMNS}
+        resource=${busiest} rows=${busy} columns=${[queue.name, ...RATE_COLUMNS]}
         empty=${html`<${Empty} icon="layers" title="No queue has traffic" />`} />
     </div>
     ${fullest.length > 0 && html`

@@ -5,30 +5,24 @@ import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { go, href } from "../lib/router.js";
 import { maySome, useMay } from "../lib/session.js";
-import {
-  Advice,
-  BacklogFigures,
-  QueueName,
-  QueueStatus,
-  STUCK_MS,
-  columns,
-  depthOf,
-  diagnose,
-  workerName,
-} from "../parts/backlog.js";
+import { BacklogFigures, columns, delayedOf, depthOf, queueColumns } from "../parts/backlog.js";
 import { changeMatching } from "../parts/bulk.js";
+import { CONSUMER_COLUMNS, workerKey, workerRows } from "../parts/consumers.js";
+import { PausesAndMutes, TIMEOUT_FIELD, pauseSome, setQueuePaused, targetName } from "../parts/controls.js";
 import { Counters, DetailPage, OVERFLOW_FIELD, RETRY_FIELDS, Settings, purge } from "../parts/detail.js";
 import { History } from "../parts/history.js";
-import { RunNow, jobHref, runRetries } from "../parts/jobs.js";
+import { DEPENDENTS_FAIL, RunNow, jobHref, runRetries } from "../parts/jobs.js";
 import { Listing, useRow } from "../parts/listing.js";
 import { MESSAGES_PER_PAGE, MessageBrowser, Delayed } from "../parts/messages.js";
+import { ProblemItem, useQueueProblems } from "../parts/problems.js";
 import { Bindings, Declaration, deadLetterFigure } from "../parts/routing.js";
 import { QueueJobs } from "../parts/search.js";
 import { compose } from "../parts/send.js";
 import { Subscriptions } from "../parts/subscriptions.js";
-import { Tasks } from "../parts/tasks.js";
-import { Badge, Button, Card, Empty, Notice, PageHeader, Value } from "../ui/basics.js";
-import { ask, perform } from "../ui/dialog.js";
+import { Failures, Tasks } from "../parts/tasks.js";
+import { WhyMessagesWait } from "../parts/why.js";
+import { Badge, Button, Card, Empty, PageHeader, Value } from "../ui/basics.js";
+import { ask } from "../ui/dialog.js";
 import { PagedTable } from "../ui/table.js";
 
 /** A redrive answers when its last message has moved. */
@@ -37,6 +31,7 @@ const REDRIVE_TIMEOUT_MS = 600_000;
 const FIELDS = [
   { name: "lease_ms", label: "Lease", type: "duration", required: true, half: true },
   { name: "grace_ms", label: "Grace after a server fails", type: "duration", required: true, half: true },
+  TIMEOUT_FIELD,
   ...RETRY_FIELDS,
   { name: "max_messages", label: "Maximum messages", type: "number", unset: "Cluster quota", half: true },
   { name: "max_bytes", label: "Maximum size", type: "size", unset: "Cluster quota", half: true },
@@ -50,6 +45,7 @@ const FIELDS = [
   { name: "result_ttl_ms", label: "Keep results for", type: "duration", unset: "Not kept", half: true },
   { name: "max_result_bytes", label: "Maximum size of results", type: "size", unset: "Cluster quota", half: true },
   { name: "decline_timeout_ms", label: "Keep declined jobs for", type: "duration", unset: "1d", half: true },
+  { name: "cancelled_ttl_ms", label: "Keep cancelled jobs for", type: "duration", unset: "1h", half: true },
   { name: "default_task", label: "Default task", unset: "None", half: true },
   { name: "private_jobs", label: "Private jobs", type: "checkbox", hint: "A user who may only send sees just its own jobs and results." },
   { name: "unique_per_user", label: "Unique keys per user", type: "checkbox", hint: "The unique jobs of different users are never merged." },
@@ -75,10 +71,10 @@ export function DeadLetters({ of: { dead_letters, dead_letter_queue } }) {
   return html`<a class="warning" href=${href("queues", dead_letter_queue, "messages")}>${number(dead_letters)}</a>`;
 }
 
-const COLUMNS = [
-  { title: "Name", kind: "name", sort: "name", cell: (queue) => html`<${QueueName} queue=${queue} />` },
-  { title: "Status", kind: "wide", cell: (queue) => html`<${QueueStatus} queue=${queue} />` },
+const COUNT_COLUMNS = [
   columns.depth,
+  { title: "Waiting", kind: "number widest", cell: ({ waiting = 0 }) => html`<${Value} of=${waiting} format=${number} />` },
+  columns.delayed,
   columns.oldest,
   columns.received,
   columns.acked,
@@ -112,59 +108,27 @@ function create() {
 }
 
 export function Queues() {
+  const { name, status } = queueColumns(useQueueProblems());
   const button =
     maySome("manage", "queue") && html`<${Button} kind="primary" icon="plus" onClick=${create}>Create queue<//>`;
   return html`
     <${PageHeader} title="Queues">${button}<//>
-    <${Listing} kind="queues" columns=${COLUMNS} filters=${FILTERS} defaultSort="depth"
-      summary=${(totals) => `${plural(totals.depth, "message")} waiting · ${rate(totals.received_per_minute)} in`}
+    <${Listing} kind="queues" columns=${[{ ...name, title: "Name" }, status, ...COUNT_COLUMNS]} filters=${FILTERS} defaultSort="depth"
+      summary=${(totals) => `${plural(totals.depth, "message")} in the backlog · ${rate(totals.received_per_minute)} in`}
       empty=${html`
         <${Empty} icon="layers" title="No queues">
           A queue hands each message to one of its consumers, and retries it until it is acked.
         <//>`} />`;
 }
 
-const isStuck = (consumer) => consumer.stalled_ms >= STUCK_MS;
-
-function consumerStatus(consumer) {
-  if (isStuck(consumer)) return html`<${Badge} tone="bad">Stuck for ${age(consumer.stalled_ms)}<//>`;
-  return html`<span class="muted">${consumer.in_flight > 0 ? "Working" : consumer.servers ? "Polling" : "Waiting"}</span>`;
-}
-
-/** The columns for a consumer, and for a poller, which has `servers` and no `id`. */
-const CONSUMER_COLUMNS = [
-  {
-    title: "Consumer",
-    kind: "name",
-    cell: ({ id, label }) => html`${label.name ?? html`<span class="muted">Unnamed</span>`} <span class="faint">${id}</span>`,
-  },
-  { title: "Process", kind: "name", cell: ({ label: { host, pid } }) => workerName({ host, pid }) || NONE },
-  { title: "Status", cell: consumerStatus },
-  {
-    title: "Server",
-    kind: "wide",
-    cell: ({ server, servers }) => server ?? servers?.join(", ") ?? html`<span class="muted">HTTP or disconnected</span>`,
-  },
-  {
-    title: "In flight",
-    kind: "number wide",
-    cell: ({ in_flight, prefetch }) =>
-      html`${number(in_flight)} ${prefetch != null && html`<span class="muted">of ${number(prefetch)}</span>`}`,
-  },
-  { title: "Delivered", kind: "number wide", cell: ({ delivered }) => number(delivered) },
-];
-
 function Consumers({ name }) {
-  // A poller that holds leases is among the consumers already.
-  const arrange = (consumers, { pollers, more }) => [
-    ...consumers.toSorted((one, other) => isStuck(other) - isStuck(one)),
-    ...(more ? [] : pollers.filter(({ in_flight }) => in_flight === 0)),
-  ];
+  const inQueue = (rows) => rows.map((row) => ({ ...row, queue: name }));
+  const arrange = (consumers, { pollers, more }) => workerRows(inQueue(consumers), inQueue(more ? [] : pollers));
   return html`
     <${Card} title="Consumers">
       <${PagedTable} label="Consumers" url=${path`queues/${name}/consumers`} field="consumers" columns=${CONSUMER_COLUMNS}
-        rowKey=${({ id, label }) => id ?? JSON.stringify(label)} rowTone=${(consumer) => (isStuck(consumer) ? "bad" : undefined)}
-        arrange=${arrange} empty=${html`<${Empty} title="No consumers">No worker is connected, or has polled in the last seconds.<//>`} />
+        rowKey=${workerKey} positionOf=${({ id }) => id} arrange=${arrange}
+        empty=${html`<${Empty} title="No consumers">No worker is connected, or has polled in the last seconds.<//>`} />
     <//>`;
 }
 
@@ -193,7 +157,7 @@ function Messages({ queue: { name, id }, mayManage }) {
   function remove({ offset }) {
     ask({
       title: `Delete message #${offset}?`,
-      body: html`<p>This deletes <strong>1 message</strong> from ${name}. It cannot be undone.</p>`,
+      body: html`<p>This deletes <strong>1 message</strong> from ${name}. It cannot be undone.</p><p>${DEPENDENTS_FAIL}</p>`,
       confirm: "Delete 1 message",
       danger: true,
       async action() {
@@ -215,7 +179,7 @@ function Messages({ queue: { name, id }, mayManage }) {
       next=${({ more, messages }) => more && messages.at(-1)?.offset}
       messages=${(data) => data.messages}
       actions=${actions}
-      empty=${html`<${Empty} icon="circle-check" title="No messages are waiting" />`} />`;
+      empty=${html`<${Empty} icon="circle-check" title="The queue is empty" />`} />`;
 }
 
 function QueueSettings({ queue: { name, settings }, mayManage }) {
@@ -232,7 +196,8 @@ function remove({ name, stats }) {
     title: `Delete ${name}?`,
     body: html`
       <p>This deletes the queue with its <strong>${messages}</strong> and its subscriptions.</p>
-      <p>It cannot be undone. Its dead-letter queue stays.</p>`,
+      <p>It cannot be undone. Its results and its cancelled jobs are deleted too, and its consumers end. Its dead-letter queue stays.</p>
+      <p>${DEPENDENTS_FAIL}</p>`,
     confirm: `Delete queue and ${messages}`,
     danger: true,
     async action() {
@@ -257,6 +222,8 @@ function pauseForATime(name) {
   });
 }
 
+const NO_FAILURES = html`<${Empty} icon="circle-check" title="No job is retrying or dead-lettered" />`;
+
 /** The content of a default dead-letter queue before its first message. */
 const UNUSED_DEAD_LETTER_QUEUE = {
   badges: html`<${Badge}>Dead-letter queue<//>`,
@@ -273,6 +240,7 @@ export function Queue({ name, tab }) {
   const url = path`queues/${name}`;
   const resource = useResource(url);
   const row = useRow("queues", name);
+  const problemsOf = useQueueProblems();
   // This fails until all servers are upgraded, and the page then shows nothing of AMQP.
   const { data: declaration } = useResource(resource.data?.id ? `${url}/declaration` : null);
   const maySend = useMay("send", "queue", name);
@@ -280,21 +248,21 @@ export function Queue({ name, tab }) {
   const mayManage = useMay("manage", "queue", name);
 
   function content(queue) {
-    const { stats, settings, waiting = 0 } = queue;
+    const { stats, settings, waiting = 0, pauses = [], cancelled_jobs = 0 } = queue;
     if (queue.id === 0) return UNUSED_DEAD_LETTER_QUEUE;
     const paused = settings.paused || queue.paused_for_ms != null;
-    const finding = row && diagnose({ ...row, paused }, { ...settings, paused_for_ms: !settings.paused && queue.paused_for_ms });
+    const problems = problemsOf(name);
     const holdsDeadLetters = row?.dead_letter ?? name.endsWith(".dlq");
     // Dead letters are listed as jobs of their origin, unless workers process them here.
     const hasJobs = !holdsDeadLetters || stats.counters.acked > 0;
     const removable = depthOf(stats) - stats.in_flight;
-    const togglePause = () =>
-      perform(async () => {
-        await ensure("PATCH", url, { paused: !paused });
-        return `${paused ? "Resumed" : "Paused"} ${name}.`;
-      });
-    const purgeQueue = () =>
-      purge({ name, url: `${url}/messages`, count: removable, remark: "Leased and delayed messages stay." });
+    const currentTab = tab ?? (holdsDeadLetters ? "messages" : "activity");
+    const remarks = [
+      cancelled_jobs > 0 && `${plural(cancelled_jobs, "cancelled job")} can no longer be retried.`,
+      "Leased, delayed and waiting jobs stay.",
+      DEPENDENTS_FAIL,
+    ];
+    const purgeQueue = () => purge({ name, url: `${url}/messages`, count: removable, remark: remarks.filter(Boolean).join(" ") });
     // Cancelling a queue's delayed messages as such would also cancel the jobs that wait for others.
     const cancelDelayed = waiting > 0 ? () => changeMatching(name, "cancel", { state: "delayed" }) : undefined;
     const figures = [
@@ -326,11 +294,16 @@ export function Queue({ name, tab }) {
     return {
       badges: html`
         ${holdsDeadLetters && html`<${Badge}>Dead-letter queue<//>`}
-        ${paused && html`<${Badge} tone="info">Paused<//>`}`,
+        ${paused && html`<${Badge} tone="info">Paused${!settings.paused && ` for another ${age(queue.paused_for_ms)}`}<//>`}
+        ${pauses.length > 0 && html`
+          <a class="badge info pauses" href=${href("queues", name, "activity")}>
+            Paused: ${pauses.length === 1 ? targetName(pauses[0]) : `${pauses.length} tasks or groups`}
+          </a>`}`,
       actions: html`
         ${mayManage && html`
-          <${Button} icon=${paused ? "play" : "pause"} onClick=${togglePause}>${paused ? "Resume" : "Pause"}<//>
+          <${Button} icon=${paused ? "play" : "pause"} onClick=${() => setQueuePaused(name, !paused)}>${paused ? "Resume" : "Pause"}<//>
           ${!paused && html`<${Button} icon="clock" label="Pause for a time" onClick=${() => pauseForATime(name)} />`}
+          ${hasJobs && html`<${Button} onClick=${() => pauseSome(name)}>Pause task or group<//>`}
           ${stats.retrying > 0 && html`<${Button} onClick=${() => runRetries(name, stats.retrying)}>Retry now<//>`}
           <${Button} disabled=${removable === 0} onClick=${purgeQueue}>Purge<//>
           <${Button} icon="trash" label="Delete queue" onClick=${() => remove(queue)} />`}
@@ -341,9 +314,10 @@ export function Queue({ name, tab }) {
         ${!holdsDeadLetters && maySend && html`
           <${Button} kind="primary" icon="send" onClick=${() => compose({ to: { queue: name } })}>Send message<//>`}`,
       summary: html`
-        ${finding && html`<${Notice} tone=${finding.tone} title="This queue ${finding.message}.">
-          <${Advice} ...${finding} failures=${tab !== "jobs" && finding.failures} />
-        <//>`}
+        ${problems.length > 0 && html`
+          <ul class="card problems" aria-label=${plural(problems.length, "problem")}>
+            ${problems.map((problem) => html`<${ProblemItem} key=${problem.code} problem=${problem} currentTab=${currentTab} />`)}
+          </ul>`}
         <${BacklogFigures} stats=${stats} waiting=${waiting} more=${figures} />`,
       tabs: [
         // A user who opens a dead-letter queue wants to see the errors.
@@ -352,23 +326,30 @@ export function Queue({ name, tab }) {
           id: "activity",
           title: "Activity",
           content: html`
+            <${WhyMessagesWait} url="${url}/why" queue=${name} isListed=${hasJobs && mayConsume} />
+            <${PausesAndMutes} queue=${queue} mayManage=${mayManage} />
             <${Consumers} name=${name} />
             <${History} scope=${{ queue: name }} />
-            <${Counters} counters=${stats.counters} />`,
+            <${Counters} stats=${stats} />`,
         },
         hasJobs && (maySend || mayConsume) && {
           id: "jobs",
           title: "Jobs",
           content: html`<${QueueJobs} queue=${queue} mayConsume=${mayConsume} mayManage=${mayManage} />`,
         },
+        hasJobs && mayConsume && {
+          id: "failures",
+          title: "Failures",
+          content: html`<${Failures} queue=${name} mayManage=${mayManage} empty=${NO_FAILURES} />`,
+        },
         hasJobs && { id: "tasks", title: "Tasks", content: html`<${Tasks} queue=${name} mayConsume=${mayConsume} />` },
         !holdsDeadLetters && messages,
         mayConsume && {
           id: "delayed",
           title: "Delayed",
-          count: stats.delayed - waiting,
+          count: delayedOf(queue),
           content: html`
-            <${Delayed} query=${{ queue: name }} count=${stats.delayed - waiting} mayCancel=${mayManage} cancelAll=${cancelDelayed}
+            <${Delayed} query=${{ queue: name }} count=${delayedOf(queue)} mayCancel=${mayManage} cancelAll=${cancelDelayed}
               actions=${({ message_id }) => html`<${RunNow} queue=${name} job=${message_id} />`} />`,
         },
         {

@@ -118,6 +118,7 @@ const NAMESPACE_COLUMNS = [
   { title: "Queues", kind: "number widest", cell: ({ queues }) => number(queues) },
   { title: "Topics", kind: "number widest", cell: ({ topics }) => number(topics) },
   { title: "Clients", kind: "number widest", cell: ({ clients }) => number(clients) },
+  { title: "Unroutable", kind: "number widest", cell: ({ unroutable }) => number(unroutable) },
   { title: "Storage", kind: "number", cell: storage },
   {
     title: "Connections",

@@ -156,7 +156,7 @@ function Timing({ of: { cron, zone, every_ms } }) {
   return cron ? html`<code>${cron}</code> <span class="muted">${zone}</span>` : `Every ${duration(every_ms)}`;
 }
 
-const releaseName = ({ application, release }) => `Release ${release}${application ? ` of ${application}` : ""}`;
+const releaseName = ({ application, release }) => `Application release ${release}${application ? ` of ${application}` : ""}`;
 
 function badge({ status: { paused, blocked, omitted_by }, warnings }) {
   if (omitted_by) return html`<${Badge} tone="info">Paused: no longer declared<//>`;
@@ -279,7 +279,7 @@ export function Schedule({ name, tab }) {
           <${Notice} tone="bad" title="This schedule cannot send.">${sentence(blocked.detail)} It tries again by itself.<//>`}
         ${status.omitted_by && html`
           <${Notice} tone="info" title="${releaseName(status.omitted_by)} no longer declares this schedule.">
-            It is paused until you resume it or a release declares it again.
+            It is paused until you resume it or an application release declares it again.
           <//>`}
         ${schedule.warnings?.map((warning) => html`
           <${Notice} tone="warning" title="Other schedulers read this expression differently.">${sentence(warning)}<//>`)}

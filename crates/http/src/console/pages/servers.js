@@ -11,7 +11,7 @@ function drain({ name, sessions }) {
   ask({
     title: `Drain ${name}?`,
     body: html`
-      <p>It stops leading, and its <strong>${plural(sessions ?? 0, "session")}</strong> move to other servers.</p>
+      <p>It stops leading, and its <strong>${plural(sessions ?? 0, "connection")}</strong> move to other servers.</p>
       <p>It keeps replicating, so that it can be restarted safely.</p>`,
     confirm: "Drain server",
     danger: true,
@@ -51,7 +51,7 @@ function Server({ server }) {
     ["Voter", !server.voter && role !== "non_voter" && "No"],
     ["Drained", server.drained && server.state !== "drained" && "Yes"],
     ["Replication lag", known(server.lag, (lag) => plural(lag, "entry", "entries"))],
-    ["Sessions", known(server.sessions, number)],
+    ["Connections", known(server.sessions, number)],
     [
       "Disk",
       known(
@@ -64,7 +64,7 @@ function Server({ server }) {
     ["Memory limit", known(memory?.limit_bytes, size)],
     ["Clock skew", known(server.clock_skew_ms, (ms) => `${ms < 0 ? "−" : ""}${duration(Math.abs(ms))}`)],
     ["Uptime", known(server.uptime_ms, age)],
-    ["Version", server.version],
+    ["Restante version", server.version],
   ];
   return html`
     <${Card} title=${name} description=${address} actions=${html`<${ServerState} server=${server} />`}>

@@ -5,7 +5,7 @@ import { html, useState } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { go } from "../lib/router.js";
 import { maySome, useMay } from "../lib/session.js";
-import { Depth, ageTone, columns } from "../parts/backlog.js";
+import { Depth, columns } from "../parts/backlog.js";
 import { DetailPage, Link, Settings, purge } from "../parts/detail.js";
 import { History } from "../parts/history.js";
 import { Listing, useRow } from "../parts/listing.js";
@@ -40,7 +40,7 @@ const isFamily = (name) => /[*>]/.test(name);
 
 const lagOf = ({ slowest_cursor: cursor }) =>
   cursor
-    ? html`<${Depth} count=${cursor.lag} tone=${ageTone(cursor.stats)} />`
+    ? html`<${Depth} count=${cursor.lag} />`
     : html`<span class="faint">${NONE}</span>`;
 
 const COLUMNS = [
@@ -57,7 +57,7 @@ const COLUMNS = [
     cell: ({ subscriptions }) => html`<${Value} of=${subscriptions} format=${number} />`,
   },
   {
-    title: "Retained",
+    title: "Stored",
     kind: "number wide",
     sort: "depth",
     cell: ({ retained, depth }) => html`<${Value} of=${retained ? depth : null} format=${number} />`,
@@ -76,7 +76,7 @@ const COLUMNS = [
   { title: "Cursor lag", kind: "number", sort: "lag", cell: lagOf },
 ];
 
-const FILTERS = { all: { title: "All" }, retained: { title: "With retained messages", query: { backlog: true } } };
+const FILTERS = { all: { title: "All" }, retained: { title: "With stored messages", query: { backlog: true } } };
 
 function create() {
   ask({
@@ -115,7 +115,7 @@ export function Topics() {
   return html`
     <${PageHeader} title="Topics">${button}<//>
     <${Listing} kind="topics" columns=${COLUMNS} filters=${FILTERS} defaultSort="lag"
-      summary=${(totals) => `${plural(totals.depth, "message")} retained · ${rate(totals.received_per_minute)} published`}
+      summary=${(totals) => `${plural(totals.depth, "message")} stored · ${rate(totals.received_per_minute)} published`}
       empty=${html`
         <${Empty} icon="radio-tower" title="No topics">
           A topic copies each message to all its subscribers, and can retain it for replay.
@@ -190,7 +190,7 @@ function Cursors({ topic, mayChange }) {
       cell: ({ name, missed }) =>
         html`${name} ${missed > 0 && html`<${Badge} tone="bad">Missed ${number(missed)}<//>`}`,
     },
-    { title: "Lag", kind: "number", cell: ({ lag, stats }) => html`<${Depth} count=${lag} tone=${ageTone(stats)} />` },
+    { title: "Lag", kind: "number", cell: ({ lag }) => html`<${Depth} count=${lag} />` },
     { ...columns.oldest, title: "Oldest unread", kind: "number wide" },
     columns.acked,
     { title: "Committed offset", kind: "number widest", cell: ({ committed }) => String(committed) },
@@ -296,7 +296,7 @@ function Retention({ name, log, mayManage }) {
 }
 
 function remove({ name, log }) {
-  const messages = plural(log?.stats.ready ?? 0, "retained message");
+  const messages = plural(log?.stats.ready ?? 0, "stored message");
   ask({
     title: `Delete ${name}?`,
     body: html`
@@ -332,7 +332,7 @@ export function Topic({ name, tab }) {
       },
       { label: "Subscriptions", value: number(row?.subscriptions), note: "including filters" },
       log && {
-        label: "Retained",
+        label: "Stored messages",
         value: number(count),
         note: count > 0 ? `offsets ${log.first} to ${log.end}` : "empty",
       },
@@ -340,13 +340,12 @@ export function Topic({ name, tab }) {
       log && {
         label: "Cursor lag",
         value: number(slowest?.lag),
-        tone: slowest && ageTone(slowest.stats),
         note: slowest ? `${slowest.name} is slowest` : "no cursors",
       },
     ];
     const cursors = log && html`<${Cursors} topic=${name} mayChange=${mayManage || mayRead} />`;
     return {
-      badges: log && html`<${Badge}>${isFamily(name) ? "Retained family" : "Retained"}<//>`,
+      badges: log && html`<${Badge}>${isFamily(name) ? "Retained family" : "Retained topic"}<//>`,
       actions: html`
         ${mayManage && html`
           ${log && html`<${Button} disabled=${count === 0} onClick=${() => purge({ name, url: `${url}/messages`, count })}>Purge<//>`}

@@ -45,7 +45,7 @@ function confirm(queue, action, { state, ...conditions }, { groups, start }) {
     const body = html`<p>No job that matches is in a state that allows it.</p>`;
     return ask({ title: `Nothing to ${verb.toLowerCase()}`, body, confirm: "Close" });
   }
-  const filter = { ...conditions, states: state?.split(",") };
+  const filter = { ...conditions, states: state?.split(","), priority: conditions.priority && Number(conditions.priority) };
   // After an error, confirming again continues at the cursor.
   const progress = store({ changed: 0, skipped: 0, cursor: start });
   const update = (changes) => progress.set({ ...progress.get(), ...changes });
@@ -64,7 +64,7 @@ function confirm(queue, action, { state, ...conditions }, { groups, start }) {
       removeEventListener("beforeunload", warnOfLeaving);
     }
     const { changed, skipped, cursor } = progress.get();
-    const left = `${plural(skipped, "job was", "jobs were")} skipped: the state has changed, the queue is full, or a dependency has failed.`;
+    const left = `${plural(skipped, "job was", "jobs were")} skipped: the state has changed, the queue is full, a dependency has failed, or a cancelled job is no longer kept.`;
     if (changed === 0 && skipped > 0) throw new Error(left);
     const rest = cursor ? "Stopped before the rest." : changed + skipped < total && "The others no longer match.";
     return [`${past} ${plural(changed, "job")}.`, skipped > 0 && left, rest].filter(Boolean).join(" ");
@@ -85,7 +85,7 @@ function confirm(queue, action, { state, ...conditions }, { groups, start }) {
       <p>Jobs that are sent or dead-lettered from now on are left alone.</p>
       <${Progress} progress=${progress} total=${total} />`,
     confirm: `${verb} ${plural(total, "job")}`,
-    dismiss: "Back",
+    dismiss: danger ? "Keep the jobs" : undefined,
     danger,
     action: run,
   });

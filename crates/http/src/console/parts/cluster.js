@@ -1,10 +1,10 @@
 // The cluster's health, its servers and its events, from `/v1/cluster`. `Verdict` also takes `/v1/status/namespace`.
 import { label, plural } from "../lib/format.js";
 import { html } from "../lib/preact.js";
-import { Badge, Empty, Icon, Prose, TONE_ICONS, Time } from "../ui/basics.js";
+import { Badge, Empty, Icon, TONE_ICONS, Time } from "../ui/basics.js";
+import { Message, ProblemItem, SEVERITY_TONES } from "./problems.js";
 
 const HEALTH_TONES = { healthy: "good", degraded: "warning", unavailable: "bad" };
-const SEVERITY_TONES = { critical: "bad", warning: "warning", info: "info" };
 const STATE_TONES = {
   serving: "good",
   up: "good",
@@ -14,41 +14,41 @@ const STATE_TONES = {
   catching_up: "warning",
 };
 
-/** The health in a resource as `{ word, tone, icon }`. Outdated data says nothing about the cluster's health now. */
+const isOnlyWorkDegraded = ({ health, work_health }) => health === "healthy" && work_health === "degraded";
+
+const namesOf = (servers = []) => servers.map(({ name }) => name);
+
+/** The worse of the verdicts on the servers and on the work, as `{ word, tone, icon }`. Outdated data says nothing about the cluster's health now. */
 export function healthOf({ data, error }) {
   if (error) return { word: "No contact", tone: "bad", icon: "wifi-off" };
   if (!data) return { word: "Checking…", tone: "", icon: "info" };
-  const tone = HEALTH_TONES[data.health];
-  return { word: label(data.health), tone, icon: TONE_ICONS[tone] };
+  const health = isOnlyWorkDegraded(data) ? "degraded" : data.health;
+  const tone = HEALTH_TONES[health];
+  return { word: label(health), tone, icon: TONE_ICONS[tone] };
 }
 
-/** Capitalizes a message of the cluster, unless it starts with a server's name. */
-function Message({ text, servers = [] }) {
-  const startsWithName = servers.some(({ name }) => text.startsWith(name) && !/\w/.test(text.charAt(name.length)));
-  return html`<${Prose} text=${startsWithName ? text : text.charAt(0).toUpperCase() + text.slice(1)} />`;
+function title(data) {
+  if (isOnlyWorkDegraded(data)) return "Work degraded";
+  return `${data.namespace ? "Namespace" : "Cluster"} ${data.health}`;
 }
 
-/** The verdict and its problems, each with what to do. `findings` are further ones, as `{ tone, message, action }`. */
-export function Verdict({ cluster, findings = [] }) {
+/** The verdict, and the server's problems in its order, each with what to do. */
+export function Verdict({ cluster }) {
   const { data, error } = cluster;
   const { word, tone, icon } = healthOf(cluster);
   const current = error ? undefined : data;
-  const problems = (current?.problems ?? []).map(({ severity, message, action }) => ({
-    tone: SEVERITY_TONES[severity],
-    message: html`<${Message} text=${message} servers=${data.servers} />`,
-    action: html`<${Prose} text=${action} />`,
-  }));
-  const all = [...problems, ...(current ? findings : [])];
+  const problems = current?.problems ?? [];
+  const names = namesOf(data?.servers);
   return html`
     <section class="card verdict ${tone}" aria-label="Health">
       <header>
         <${Icon} name=${icon} />
         <div role="status">
-          <h2>${current ? `${data.namespace ? "Namespace" : "Cluster"} ${data.health}` : word}</h2>
+          <h2>${current ? title(data) : word}</h2>
           <p>
             ${error
               ? `The cluster's health is unknown: ${error.message}.`
-              : html`<${Message} text=${data?.headline ?? "asking the servers"} servers=${data?.servers} />`}
+              : html`<${Message} text=${data?.headline ?? "asking the servers"} names=${data && isOnlyWorkDegraded(data) ? [] : names} />`}
           </p>
         </div>
         ${current?.servers && html`
@@ -58,13 +58,10 @@ export function Verdict({ cluster, findings = [] }) {
             <div><dt>Term</dt><dd>${data.term}</dd></div>
           </dl>`}
       </header>
-      ${all.length > 0 && html`
-        <ul aria-label=${plural(all.length, "problem")}>
-          ${all.map(({ tone, message, action }) => html`
-            <li class=${tone}>
-              <${Icon} name=${TONE_ICONS[tone]} />
-              <p><strong>${message}</strong><span class="muted">${action}</span></p>
-            </li>`)}
+      ${problems.length > 0 && html`
+        <ul class="problems" aria-label=${plural(problems.length, "problem")}>
+          ${problems.map((problem) => html`
+            <${ProblemItem} key=${[problem.code, problem.server, problem.namespace, problem.queue ?? problem.message].join()} problem=${problem} servers=${names} />`)}
         </ul>`}
     </section>`;
 }
@@ -79,7 +76,7 @@ export function Events({ events, servers }) {
       ${events.map(({ time, severity, message }) => html`
         <li class=${severity === "info" ? "" : SEVERITY_TONES[severity]}>
           <${Icon} name=${TONE_ICONS[SEVERITY_TONES[severity]]} />
-          <p><${Message} text=${message} servers=${servers} /></p>
+          <p><${Message} text=${message} names=${namesOf(servers)} /></p>
           <${Time} at=${time} />
         </li>`)}
     </ol>`;

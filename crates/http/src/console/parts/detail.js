@@ -60,23 +60,17 @@ export function Settings({ title, description, fields, values, save, actions }) 
 }
 
 /** How the messages of a queue or an inbox have ended. */
-export function Counters({ counters }) {
-  const shown = [
-    "received",
-    "acked",
-    "dead_lettered",
-    "expired",
-    "dropped",
-    "skipped",
-    "purged",
-    "redriven",
-    "cancelled",
-  ];
+export function Counters({ stats: { counters, ready, in_flight, blocked, retrying } }) {
+  const usual = ["acked", "dead_lettered", "expired", "dropped", "skipped", "purged", "redriven", "cancelled"];
+  const others = Object.keys(counters).filter((name) => name !== "received" && !usual.includes(name) && counters[name] > 0);
   const title = (name) => (name === "dead_lettered" ? "Dead-lettered" : label(name));
-  return html`
-    <${Card} title="Messages since creation">
-      <${Facts} facts=${shown.map((name) => [title(name), number(counters[name])])} />
-    <//>`;
+  const facts = [
+    ["Received", number(counters.received)],
+    ["Still here", number(ready + in_flight + blocked + retrying)],
+    ...[...usual, ...others].map((name) => [title(name), number(counters[name])]),
+  ];
+  const description = "Received is the sum of the others. A delayed or waiting message counts once its wait ends.";
+  return html`<${Card} title="Messages since creation" description=${description}><${Facts} facts=${facts} /><//>`;
 }
 
 /** Asks before removing `count` messages with `DELETE url`. */

@@ -35,7 +35,7 @@ function Charts({ history, scope }) {
   return html`
     <div class="charts">
       <${Chart} title="Message rate" times=${times} series=${rates} format=${perSecond} formatAxis=${compact} />
-      <${Chart} title=${scope.topic ? "Retained" : "Backlog"} times=${times}
+      <${Chart} title=${scope.topic ? "Stored messages" : "Backlog"} times=${times}
         series=${[line("Messages", "ochre", "backlog")]} format=${number} formatAxis=${compact} />
       ${isWhole && html`<${Chart} title="Publish ack latency" times=${times} series=${latencies} format=${duration} />`}
     </div>`;

@@ -1,9 +1,9 @@
 // What the views of jobs share: their states, their links and the actions on them.
 import { change, ensure, path, withQuery } from "../lib/api.js";
-import { label, plural } from "../lib/format.js";
+import { duration, label, plural } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { go, href } from "../lib/router.js";
-import { useMay } from "../lib/session.js";
+import { featureLevel } from "../lib/session.js";
 import { Badge, Button, Icon } from "../ui/basics.js";
 import { ask, perform } from "../ui/dialog.js";
 
@@ -11,22 +11,50 @@ import { ask, perform } from "../ui/dialog.js";
 export const STATES = {
   waiting: { title: "Waiting", meaning: "It waits for the jobs that it depends on" },
   delayed: { title: "Delayed", meaning: "It is not due yet" },
-  blocked: { title: "Blocked", meaning: "It waits for an earlier job with its key, or for its group's concurrency limit" },
+  blocked: { title: "Blocked", meaning: "It waits for an earlier job with its key, for its group's limit, or for a pause to end" },
   ready: { title: "Ready", meaning: "It waits for a worker" },
   in_flight: { title: "In flight", tone: "info", meaning: "A worker has it" },
   retrying: { title: "Retrying", tone: "warning", meaning: "It has failed or was postponed, and will run again" },
   acked: { title: "Acked", tone: "good", meaning: "It has succeeded" },
   dead_lettered: { title: "Dead-lettered", tone: "bad", meaning: "It has failed, and runs again only if you retry it" },
-  cancelled: { title: "Cancelled" },
+  cancelled: { title: "Cancelled", meaning: "It can be retried for as long as its queue keeps it" },
   expired: { title: "Expired", tone: "warning", meaning: "Its time to live has ended" },
 };
+
+/** The reasons for which a job waits. */
+export const REASONS = {
+  no_consumer: "No consumer",
+  all_busy: "All workers busy",
+  paused: "Paused",
+  rate: "Rate limit",
+  key: "Behind its key",
+  group: "Behind its group",
+  dependency: "Dependency",
+  retry: "Next attempt",
+  full_target: "Full target",
+  limit: "Queue limit",
+  delay: "Not due yet",
+};
+
+/** What else a deletion ends. */
+export const DEPENDENTS_FAIL = "A job that depends on a deleted job fails, unless it was sent to run anyway.";
+
+/** The API counts the dependents that an action affects up to this number. */
+const AFFECTED_MAX = 1000;
+const CANCELLED_TTL_MS_DEFAULT = 3_600_000;
+
+/** Whether a cancel can be undone. `time` is how long the queue keeps a cancelled job. */
+const undoingOfCancel = (time) =>
+  featureLevel.get() < 4
+    ? "It cannot be undone until the cluster has feature level 4."
+    : `A cancelled job can be retried for ${time}, if the queue has room to keep it.`;
 
 /** What a waiting job can do when a dependency fails. */
 export const FAILURE_POLICIES = { wait: "Wait until it is retried", fail: "Fail at once", run: "Run anyway" };
 
 const UNLEASED = ["waiting", "delayed", "blocked", "ready", "retrying"];
 
-/** The actions of the API, with the `states` that they change. */
+/** The actions of the API, with the `states` that they change. They change a job in one of the `namedStates` only if the filter names that. */
 export const ACTIONS = {
   retry: {
     verb: "Retry",
@@ -34,7 +62,16 @@ export const ACTIONS = {
     past: "Retried",
     icon: "undo-2",
     states: ["retrying", "dead_lettered"],
-    effect: "A dead-lettered job gets all its attempts again. A retrying job stops waiting.",
+    namedStates: ["cancelled"],
+    effect: "A dead-lettered job gets all its attempts again, and a retrying job stops waiting. A cancelled job brings back the cancelled jobs that depend on it.",
+  },
+  requeue: {
+    verb: "Requeue",
+    all: "Requeue all",
+    past: "Requeued",
+    icon: "undo-2",
+    states: ["in_flight"],
+    effect: "Its worker is told to stop. The job runs again once the worker has confirmed that, or its lease has ended. No attempt counts as failed, and no other job ends.",
   },
   run_now: {
     verb: "Run",
@@ -51,7 +88,10 @@ export const ACTIONS = {
     icon: "x",
     danger: true,
     states: [...UNLEASED, "in_flight"],
-    effect: "It cannot be undone. A running job loses its lease, but may have done some of its work.",
+    get effect() {
+      const undoing = undoingOfCancel("as long as “Keep cancelled jobs for” says");
+      return `This also cancels the jobs that depend on these, in any queue. A running job may have done some of its work. ${undoing}`;
+    },
   },
   delete: {
     verb: "Delete",
@@ -60,7 +100,8 @@ export const ACTIONS = {
     icon: "trash",
     danger: true,
     states: [...UNLEASED, "dead_lettered"],
-    effect: "It cannot be undone, and leaves no record. A deleted dependency counts as failed.",
+    namedStates: ["cancelled"],
+    effect: `It cannot be undone, and leaves no record. ${DEPENDENTS_FAIL}`,
   },
 };
 
@@ -79,13 +120,14 @@ export function JobState({ state }) {
 export const TaskName = ({ task, wait }) => task ?? html`<span class="muted">${wait?.is_barrier ? "Barrier" : "No task"}</span>`;
 
 /** Ends the wait of a job that is delayed or retrying. */
-export function RunNow({ queue, job, kind = "small" }) {
-  const run = async () => {
+export const runNow = (queue, job) =>
+  perform(async () => {
     await ensure("POST", path`queues/${queue}/jobs/${job}/run`);
     return `Job ${job} no longer waits.`;
-  };
-  return html`<${Button} kind=${kind} icon="play" onClick=${() => perform(run)}>Run now<//>`;
-}
+  });
+
+export const RunNow = ({ queue, job, kind = "small" }) =>
+  html`<${Button} kind=${kind} icon="play" onClick=${() => runNow(queue, job)}>Run now<//>`;
 
 /** Asks before ending the wait of the `count` jobs that are retrying. */
 export function runRetries(queue, count) {
@@ -100,49 +142,84 @@ export function runRetries(queue, count) {
   });
 }
 
-function cancel(queue, { id, state }) {
+/** Such as "3 jobs that depend on it". */
+export const affectedJobs = ({ affected }) =>
+  `${affected >= AFFECTED_MAX ? "at least " : ""}${plural(affected, "job that depends", "jobs that depend")} on it`;
+
+/** Asks before cancelling `job`, whose queue has these `settings` if they are known. */
+export function cancel(job, settings) {
+  const { queue, id, state, affected = 0 } = job;
   ask({
     title: `Cancel job ${id}?`,
     body: html`
-      <p>This removes the job from ${queue}. It cannot be undone.</p>
-      ${state === "in_flight" && html`<p>Its worker loses the lease, but may already have done some of the work.</p>`}`,
-    confirm: "Cancel the job",
+      <p>
+        This ends the job${affected > 0 ? html`, and also cancels <strong>${affectedJobs(job)}</strong>.` : ". No other job that you may see is cancelled with it."}
+      </p>
+      ${state === "in_flight" && html`<p>Its worker is told to stop, but may have done some of the work. To stop it and keep the job, requeue it instead.</p>`}
+      <p>${undoingOfCancel(settings ? duration(settings.cancelled_ttl_ms ?? CANCELLED_TTL_MS_DEFAULT) : "a limited time")}</p>`,
+    confirm: affected > 0 ? `Cancel ${affected >= AFFECTED_MAX ? "all these jobs" : plural(affected + 1, "job")}` : "Cancel the job",
+    dismiss: "Keep the job",
     danger: true,
     async action() {
       await change("POST", path`queues/${queue}/jobs/${id}/cancel`);
-      return `Cancelled job ${id}.`;
+      return `Cancelled job ${id}${affected > 0 ? `, and ${affectedJobs(job)}` : ""}.`;
     },
   });
 }
 
-async function changeOne({ queue, id }, action) {
-  const { changed } = await change("POST", path`queues/${queue}/job-actions`, { action, jobs: [id] });
-  if (changed === 0)
-    throw new Error(`job ${id} was skipped: it has left the dead-letter queue, its queue is full, or a dependency has failed`);
-  return `${ACTIONS[action].past} job ${id}.`;
+/** Asks before ending the attempt of a running job. */
+export function requeue({ queue, id, task, group }) {
+  const pausable = group != null ? `the group ${group}` : task && `the task ${task}`;
+  ask({
+    title: `Requeue job ${id}?`,
+    body: html`
+      <p>${ACTIONS.requeue.effect}</p>
+      <p>It starts again from the beginning.${pausable && ` If it would hang again, pause ${pausable} first.`}</p>`,
+    confirm: "Requeue the job",
+    dismiss: "Let it run",
+    async action() {
+      await change("POST", path`queues/${queue}/jobs/${id}/requeue`);
+      return `Job ${id} is stopping, and will run again.`;
+    },
+  });
 }
 
-export function JobActions({ job }) {
-  const { queue, id, state, ended } = job;
-  const remove = () =>
-    ask({
-      title: `Delete job ${id}?`,
-      body: ACTIONS.delete.effect,
-      confirm: "Delete the job",
-      danger: true,
-      async action() {
-        const text = await changeOne(job, "delete");
-        go("queues", queue, "jobs");
-        return text;
-      },
-    });
-  if (!useMay("manage", "queue", queue)) return null;
-  return html`
-    ${ACTIONS.run_now.states.includes(state) && html`<${RunNow} queue=${queue} job=${id} kind="" />`}
-    ${!ended && html`<${Button} kind="danger" icon="x" onClick=${() => cancel(queue, job)}>Cancel job<//>`}
-    ${state === "dead_lettered" && html`
-      <${Button} kind="danger" icon="trash" onClick=${remove}>Delete job<//>
-      <${Button} kind="primary" icon="undo-2" onClick=${() => perform(() => changeOne(job, "retry"))}>Retry job<//>`}`;
+/** Retries a dead-lettered, retrying or cancelled job. It asks first if that brings back others. */
+export function retry(job) {
+  const { queue, id, state, affected = 0 } = job;
+  const hasOthers = state === "cancelled" && affected > 0;
+  async function action() {
+    await change("POST", path`queues/${queue}/jobs/${id}/retry`);
+    return `Retried job ${id}${hasOthers ? `, and ${affectedJobs(job)}` : ""}.`;
+  }
+  if (!hasOthers) return perform(action);
+  ask({
+    title: `Retry job ${id}?`,
+    body: html`<p>This brings back the job, and <strong>${affectedJobs(job)}</strong>.</p>`,
+    confirm: `Retry ${affected >= AFFECTED_MAX ? "all these jobs" : plural(affected + 1, "job")}`,
+    action,
+  });
+}
+
+/** Asks before deleting a dead letter or a cancelled job. */
+export function remove(job) {
+  const { queue, id, state, affected = 0 } = job;
+  const others = state === "cancelled" ? "a retry can no longer bring back" : "it ends the wait of";
+  ask({
+    title: `Delete job ${id}?`,
+    body: html`
+      ${affected > 0 && html`<p>The job is gone for good, and ${others} <strong>${affectedJobs(job)}</strong>.</p>`}
+      <p>${ACTIONS.delete.effect}</p>`,
+    confirm: "Delete the job",
+    dismiss: "Keep the job",
+    danger: true,
+    async action() {
+      const { changed } = await change("POST", path`queues/${queue}/job-actions`, { action: "delete", jobs: [id] });
+      if (changed === 0) throw new Error(`job ${id} was not deleted, because it was retried, leased or removed meanwhile`);
+      go("queues", queue, "jobs");
+      return `Deleted job ${id}.`;
+    },
+  });
 }
 
 /** Opens a job by any of its ids. A number is looked up in `queue` if that is given, which works at every feature level. */

@@ -1,13 +1,14 @@
 // The message browser. Looking at messages neither leases nor acks them.
 import { change, withQuery } from "../lib/api.js";
 import { dateTime, duration, label, number, plural, relative, size } from "../lib/format.js";
-import { bytesOf, hexDump, indentJson, isJson } from "../lib/payload.js";
+import { bytesOf, hexDump, indentJson, isJson, parseStep } from "../lib/payload.js";
 import { html, useState } from "../lib/preact.js";
 import { usePages } from "../lib/resource.js";
 import { Badge, Button, Card, CopyButton, Empty, Facts, Icon, Loaded, Notice, Segments } from "../ui/basics.js";
 import { ask } from "../ui/dialog.js";
 import { Pager } from "../ui/table.js";
 import { Destination, Link } from "./detail.js";
+import { DEPENDENTS_FAIL } from "./jobs.js";
 
 export const MESSAGES_PER_PAGE = 25;
 const PREVIEW_CHARACTERS = 200;
@@ -119,6 +120,8 @@ export function preview({ payload, payload_base64, receipt }) {
   if (receipt) return html`<em>Delivery receipt</em>`;
   if (payload_base64 != null)
     return html`<em>Binary, ${size(Math.floor((payload_base64.replace(/=+$/, "").length * 3) / 4))}</em>`;
+  const step = parseStep(payload);
+  if (step) return html`${step.arguments.slice(0, PREVIEW_CHARACTERS)}${step.input && html` <em class="muted">and ${step.input.name} = ${step.input.source}</em>`}`;
   return payload ? payload.slice(0, PREVIEW_CHARACTERS) : html`<em>Empty</em>`;
 }
 
@@ -185,7 +188,7 @@ export function Delayed({ query, count, mayCancel, cancelAll, actions }) {
   function cancel(what, id) {
     ask({
       title: `Cancel ${what}?`,
-      body: html`<p>This deletes <strong>${what}</strong> before delivery. It cannot be undone.</p>`,
+      body: html`<p>This deletes <strong>${what}</strong> before delivery. It cannot be undone.</p>${query.queue && html`<p>${DEPENDENTS_FAIL}</p>`}`,
       confirm: `Delete ${what}`,
       danger: true,
       action: async () => `Cancelled ${plural((await change("DELETE", withQuery(url, { id }))).removed, "message")}.`,

@@ -4,6 +4,7 @@ import { dateTime, plural } from "../lib/format.js";
 import { isJson } from "../lib/payload.js";
 import { ask } from "../ui/dialog.js";
 import { splitDestination } from "./detail.js";
+import { dryRun } from "./dry-run.js";
 import { FAILURE_POLICIES } from "./jobs.js";
 
 const DESTINATION_FIELDS = [
@@ -115,6 +116,28 @@ export function toMessage(to, { task, payload, format, key, group, headers, from
   return Object.fromEntries(Object.entries(message).filter(([, value]) => value != null));
 }
 
+/** The dry run of a publish to `topic` with the values of the dialog. */
+function dryRunToTopic(topic, values) {
+  const { headers, content_type, payload, payload_base64 } = toMessage({ topic }, values);
+  const payload_bytes = payload_base64 == null ? new Blob([payload]).size : Math.floor((payload_base64.replace(/=/g, "").length * 3) / 4);
+  return dryRun({ topic, headers: { ...headers, ...(content_type && { "content-type": content_type }) }, payload_bytes });
+}
+
+/** Opens a dialog that shows where a publish to `exchange` would go. */
+export const askDryRun = (exchange) =>
+  ask({
+    title: `Where would a publish to ${exchange} go?`,
+    fields: [
+      { name: "routing_key", label: "Routing key", unset: "Empty", half: true },
+      { name: "payload_bytes", label: "Payload size", type: "size", unset: "Empty", half: true },
+      { name: "headers", label: "Headers", type: "lines", placeholder: "name: value", hint: "One per line." },
+    ],
+    preview: {
+      label: "Dry run",
+      run: ({ headers, ...values }) => dryRun({ exchange, ...values, headers: Object.fromEntries((headers ?? []).map(parseHeader)) }),
+    },
+  });
+
 function describeAck({ message_id, offset, inboxes, matched, full, deliver_at, merged, replaced, waiting }) {
   if (merged) return `Merged into job ${message_id}, which has the same key.`;
   if (replaced) return `Sent job ${message_id}, which replaces job ${replaced}.`;
@@ -140,6 +163,7 @@ export function compose({ to, from, name }) {
         : [...(to ? [] : DESTINATION_FIELDS), ...MESSAGE_FIELDS, ...SEND_FIELDS],
     initial: { kind: "client", name, from, format: "auto", priority: "0", unique_mode: "started", on_failure: "wait" },
     confirm: verb,
+    preview: kind === "topic" ? { label: "Dry run", run: (values) => dryRunToTopic(target, values) } : undefined,
     async action(values) {
       const chosen = values.kind === "client" ? values.name : { [values.kind]: values.name ?? "clients" };
       const message = { ...toMessage(to ?? chosen, values), ...toRelations(target, values) };

@@ -34,11 +34,12 @@ export function useCounts(queue, filter) {
   return { ...resource, groups, more, format: (count) => `${number(count)}${isPartial ? "+" : ""}` };
 }
 
-/** The failed jobs of a queue by task and error. Renders nothing if there are none, and a placeholder only if some `areExpected`. */
-export function Failures({ queue, title = "Failures", mayManage, areExpected }) {
-  const { groups, more, format, isLoading } = useCounts(queue, { state: FAILED });
+/** The failed jobs of a queue by task and error. If there are none, it shows `empty` in a card, or else nothing. */
+export function Failures({ queue, title = "Failures", mayManage, empty }) {
+  const { groups, more, format, data, error: failure } = useCounts(queue, { state: FAILED });
   const [shown, setShown] = useState(FAILURES_SHOWN);
-  if (groups.length === 0 && !more) return areExpected && isLoading && html`<${Card} title=${title}><${Loaded} resource=${{}} /><//>`;
+  if (!data) return html`<${Card} title=${title}><${Loaded} resource=${{ error: failure }} /><//>`;
+  if (groups.length === 0 && !more) return empty && html`<${Card}>${empty}<//>`;
 
   const filterOf = ({ state, task, error }) => ({ state, task: task ?? undefined, error: error || undefined });
   // A filter cannot ask for the absence of a task or an error, and it also matches a longer error.
@@ -49,9 +50,7 @@ export function Failures({ queue, title = "Failures", mayManage, areExpected }) 
   const retry = (group) =>
     groups.every((other) => other === group || !covers(group, other)) &&
     html`<${Button} kind="small" icon="undo-2" onClick=${() => changeMatching(queue, "retry", filterOf(group))}>Retry<//>`;
-  // On the queue's own page, a link changes only the list below, which may be out of view.
-  const showList = () => document.querySelector(".filters")?.scrollIntoView({ block: "center" });
-  const link = (filter, text) => html`<a href=${searchHref(queue, filter)} onClick=${showList}>${text}</a>`;
+  const link = (filter, text) => html`<a href=${searchHref(queue, filter)}>${text}</a>`;
   const error = (group) => link(filterOf(group), group.error || "No error was given");
   const columns = [
     {
@@ -73,7 +72,7 @@ export function Failures({ queue, title = "Failures", mayManage, areExpected }) 
       ${groups.length > shown && html`
         <footer>
           <${Button} kind="small" onClick=${() => setShown(shown + FAILURES_PER_CLICK)}>
-            Show ${plural(Math.min(groups.length - shown, FAILURES_PER_CLICK), "more group")}
+            Show ${plural(Math.min(groups.length - shown, FAILURES_PER_CLICK), "more row")}
           <//>
         </footer>`}
     <//>`;

@@ -134,8 +134,8 @@ export function Segments({ label, options, value, onChange }) {
     </div>`;
 }
 
-/** Browsers offer the clipboard only over HTTPS and on the loopback. Elsewhere there is no button. */
-export function CopyButton({ text }) {
+/** Browsers offer the clipboard only over HTTPS and on the loopback. Elsewhere there is no button. With a `label`, it has no text. */
+export function CopyButton({ text, label }) {
   const [copied, setCopied] = useState();
   const copy = () =>
     navigator.clipboard.writeText(text).then(
@@ -145,7 +145,7 @@ export function CopyButton({ text }) {
   const isCopied = copied === text;
   return (
     navigator.clipboard &&
-    html`<${Button} kind="small" icon=${isCopied ? "check" : "copy"} onClick=${copy}>${isCopied ? "Copied" : "Copy"}<//>`
+    html`<${Button} kind="small" icon=${isCopied ? "check" : "copy"} label=${label} onClick=${copy}>${!label && (isCopied ? "Copied" : "Copy")}<//>`
   );
 }
 

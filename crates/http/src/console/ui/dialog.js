@@ -33,14 +33,15 @@ export async function perform(action) {
 /**
  * Opens a dialog `{ title, body, fields, initial, confirm, dismiss, danger, action(values, changes) }`.
  *
- * `confirm` labels the button that runs `action`, and `dismiss` the other one. The dialog stays open if `action` throws, and
- * otherwise reports the text that it returns. Without an `action`, the dialog only informs.
+ * `confirm` labels the button that runs `action`, and `dismiss` the other one. No dialog is dismissed with "Cancel", which is an action on jobs.
+ * The dialog stays open if `action` throws, and otherwise reports the text that it returns. Without an `action`, it only informs.
+ * `preview` is `{ label, run(values) }`: a button that shows what `run` returns below the fields, and leaves the dialog open.
  */
 export const ask = (options) => dialog.set({ ...options, id: ++lastId });
 
 export const closeDialog = () => dialog.set(null);
 
-function Dialog({ id, title, body, fields = [], initial, confirm, dismiss = "Cancel", danger, action }) {
+function Dialog({ id, title, body, fields = [], initial, confirm, dismiss = "Go back", danger, action, preview }) {
   const element = useRef();
   const titleId = useId();
   useLayoutEffect(() => {
@@ -66,13 +67,15 @@ function Dialog({ id, title, body, fields = [], initial, confirm, dismiss = "Can
       refresh();
     }
   }
-  const buttons = (isBusy) => html`
-    ${action && html`<${Button} kind="cancel" onClick=${close}>${isBusy ? "Close" : dismiss}<//>`}
-    <${Button} type="submit" kind="primary ${danger ? "danger" : ""}" aria-disabled=${Boolean(isBusy)}>${confirm}<//>`;
+  const onlyPreviews = preview && !action;
+  const buttons = (isBusy, showPreview) => html`
+    ${(action || preview) && html`<${Button} kind="cancel" onClick=${close}>${isBusy || onlyPreviews ? "Close" : dismiss}<//>`}
+    ${action && preview && html`<${Button} onClick=${showPreview} aria-disabled=${Boolean(isBusy)}>${preview.label}<//>`}
+    <${Button} type="submit" kind="primary ${danger ? "danger" : ""}" aria-disabled=${Boolean(isBusy)}>${onlyPreviews ? preview.label : confirm}<//>`;
   return html`
     <dialog ref=${element} aria-labelledby=${titleId} onClose=${close}>
       <h2 id=${titleId}>${title}</h2>
-      <${Form} fields=${fields} initial=${initial} onSubmit=${submit} buttons=${buttons}>
+      <${Form} fields=${fields} initial=${initial} onSubmit=${onlyPreviews ? null : submit} onPreview=${preview?.run} buttons=${buttons}>
         ${body && html`<div class="body">${body}</div>`}
       <//>
     </dialog>`;

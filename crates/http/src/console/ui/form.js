@@ -119,22 +119,22 @@ function Field({ field, text, onChange }) {
  * Calls `onSubmit(values, changes)` and shows what it throws. `changes` has the values that differ from `initial`.
  * `buttons(isBusy)` renders the buttons, and the children come before the fields. Fields marked `advanced` are folded away.
  */
-export function Form({ fields, initial = {}, onSubmit, buttons, children }) {
+export function Form({ fields, initial = {}, onSubmit, onPreview, buttons, children }) {
   const initialText = (field) =>
     initial[field.name] == null ? (typeOf(field).blank ?? "") : typeOf(field).write(initial[field.name]);
   const [edits, setEdits] = useState({});
-  const [{ isBusy, error }, setStatus] = useState({});
+  const [{ isBusy, error, preview }, setStatus] = useState({});
   const texts = Object.fromEntries(fields.map((field) => [field.name, edits[field.name] ?? initialText(field)]));
   const shown = fields.filter((field) => field.when?.(texts) ?? true);
 
-  async function submit(event) {
+  async function run(event, handler) {
     event.preventDefault();
     if (isBusy) return;
     setStatus({ isBusy: true });
     try {
       const valuesOf = (some) => Object.fromEntries(some.map((field) => [field.name, read(field, texts[field.name])]));
-      await onSubmit(valuesOf(shown), valuesOf(shown.filter((field) => texts[field.name] !== initialText(field))));
-      setStatus({});
+      const result = await handler(valuesOf(shown), valuesOf(shown.filter((field) => texts[field.name] !== initialText(field))));
+      setStatus(handler === onPreview ? { preview: { view: result, edits } } : {});
     } catch (error) {
       setStatus({ error });
     }
@@ -150,12 +150,13 @@ export function Form({ fields, initial = {}, onSubmit, buttons, children }) {
     </div>`;
   const advanced = shown.filter((field) => field.advanced);
   return html`
-    <form class="form" onSubmit=${submit} aria-busy=${Boolean(isBusy)}>
+    <form class="form" onSubmit=${(event) => run(event, onSubmit ?? onPreview)} aria-busy=${Boolean(isBusy)}>
       ${children}
       ${render(shown.filter((field) => !field.advanced))}
       ${advanced.length > 0 && html`<details><summary>More options</summary>${render(advanced)}</details>`}
       ${error && html`<${Notice} tone="bad" role="alert"><${Prose} text=${explain(error)} /><//>`}
-      <div class="actions">${buttons(isBusy)}</div>
+      ${preview?.edits === edits && preview.view}
+      <div class="actions">${buttons(isBusy, (event) => run(event, onPreview))}</div>
     </form>`;
 }
 

@@ -27,7 +27,7 @@ function useSteadyRows(rows, rowKey) {
  * A column is `{ title, cell(row), kind, sort }`. `kind` is any of `number`, `name`, `buttons`, and `wide` or `widest` for a
  * column that narrow windows omit. A column with a `sort` key calls `onSort` with it.
  */
-export function Table({ label, columns, rows, rowKey, rowTone, sort, order, onSort }) {
+export function Table({ label, columns, rows, rowKey, sort, order, onSort }) {
   const [steadyRows, handlers] = useSteadyRows(rows, rowKey);
   const heading = (column) => {
     const isSorted = column.sort && column.sort === sort;
@@ -48,7 +48,7 @@ export function Table({ label, columns, rows, rowKey, rowTone, sort, order, onSo
         <thead><tr>${columns.map(heading)}</tr></thead>
         <tbody ...${handlers}>
           ${steadyRows.map((row) => html`
-            <tr key=${rowKey(row)} class=${rowTone?.(row)}>
+            <tr key=${rowKey(row)}>
               ${columns.map(({ cell, kind }) => html`<td class=${kind}>${cell(row)}</td>`)}
             </tr>`)}
         </tbody>
@@ -70,12 +70,12 @@ export function Pager({ back, forward, children }) {
 
 /**
  * A `Table` of the array `field` at `url`, or of what `arrange(rows, data)` makes of it. The next page starts after the
- * response's `next`, or else the last row's key.
+ * response's `next`, or else `positionOf` the last row, which by default is its key.
  */
-export function PagedTable({ url, field, empty, arrange = (rows) => rows, ...table }) {
+export function PagedTable({ url, field, empty, positionOf, arrange = (rows) => rows, ...table }) {
   const pages = usePages(
     (after) => withQuery(url, { after, limit: PAGE_SIZE }),
-    (data) => data.next ?? (data.more && table.rowKey(data[field].at(-1))),
+    (data) => data.next ?? (data.more && (positionOf ?? table.rowKey)(data[field].at(-1))),
   );
   function content(data) {
     const rows = arrange(data[field], data);

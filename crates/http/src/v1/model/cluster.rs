@@ -10,13 +10,16 @@ use serde::Serialize;
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Cluster {
-    /// `healthy`; `degraded` if there is a problem of severity `warning` or higher, except one of a single namespace or
-    /// user; `unavailable` if no server accepts sends.
+    /// The verdict on the servers: `healthy`; `degraded` if there is a problem of severity `warning` or higher, except one of a
+    /// single namespace, user or queue; `unavailable` if no server accepts sends.
     #[cfg_attr(test, schema(value_type = String))]
     health: &'static str,
-    /// One sentence that explains the health.
+    /// The verdict on the work: `healthy`, or `degraded` if a namespace, a user or a queue has a problem of severity `warning`.
+    #[cfg_attr(test, schema(value_type = String))]
+    work_health: &'static str,
+    /// One sentence about the servers and the work, the worse of the two first.
     headline: String,
-    /// Current problems, the most severe first.
+    /// Current problems, the most severe first and the muted ones last.
     problems: Vec<cluster::Problem>,
     /// The responding server's name.
     answered_by: String,
@@ -175,6 +178,7 @@ impl From<&ClusterView> for Cluster {
     fn from(view: &ClusterView) -> Self {
         Self {
             health: view.health.name(),
+            work_health: view.work_health().name(),
             headline: view.headline.clone(),
             problems: view.problems.clone(),
             answered_by: view.answered_by.to_string(),

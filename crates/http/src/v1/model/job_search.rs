@@ -3,10 +3,11 @@
 use restante_proto::job::JobState;
 use restante_proto::job::search::{JobAction, JobCount, JobCursor, JobFilter};
 use restante_proto::job::statistics::{self, DURATION_BOUNDS_MS, TaskStats};
+use restante_proto::monitoring::explanation::WaitReason;
 use restante_proto::{Id, MessageId, Timestamp, limits};
 use serde::{Deserialize, Serialize};
 
-use super::{Job, name};
+use super::{Job, name, within};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 
@@ -33,6 +34,20 @@ pub struct JobFilterRequest {
     /// Text in the payload, ignoring case.
     #[cfg_attr(test, schema(min_length = 1, max_length = 256))]
     text: Option<String>,
+    /// The group. Like `key`, `unique_key` and `priority`, it matches no job that the queue has only a record of.
+    #[cfg_attr(test, schema(min_length = 1, max_length = 256))]
+    group: Option<String>,
+    /// The ordering key.
+    #[cfg_attr(test, schema(min_length = 1, max_length = 256))]
+    key: Option<String>,
+    /// The `unique_key` of a job, which is a hash.
+    #[cfg_attr(test, schema(pattern = "^[0-9a-f]{32}$"))]
+    unique_key: Option<String>,
+    /// The priority.
+    #[cfg_attr(test, schema(minimum = 0, maximum = 3))]
+    priority: Option<u64>,
+    /// The reason for which the job waits.
+    reason: Option<WaitReason>,
 }
 
 impl JobFilterRequest {
@@ -45,6 +60,7 @@ impl JobFilterRequest {
             })
         };
         let text = |name| query.exact_text(name).map(|text| text.map(str::to_owned));
+        let reason = query.choice("reason", &WaitReason::ALL.map(WaitReason::name))?;
         Ok(Self {
             states: query.text("state")?.iter().flat_map(|it| it.split(',')).map(state).collect::<Result<_, _>>()?,
             task: text("task")?,
@@ -52,6 +68,11 @@ impl JobFilterRequest {
             until: text("until")?,
             error: text("error")?,
             text: text("text")?,
+            group: text("group")?,
+            key: text("key")?,
+            unique_key: text("unique_key")?,
+            priority: query.integer("priority")?,
+            reason: WaitReason::ALL.into_iter().find(|known| Some(known.name()) == reason),
         })
     }
 
@@ -62,6 +83,7 @@ impl JobFilterRequest {
             let parsed = text.as_deref().map(str::parse::<Timestamp>);
             parsed.transpose().map_err(|error| Problem::invalid(format!("`{field}`: {error}")).at(&field))
         };
+        let priority = within(&[prefix, "priority"].concat(), self.priority, 0..=limits::PRIORITY_MAX.into())?;
         let mut filter = JobFilter {
             states: JobState::ALL.into_iter().filter(|state| self.states.contains(state)).collect(),
             task: self.task.map(|task| name(&[prefix, "task"].concat(), &task)).transpose()?,
@@ -69,17 +91,36 @@ impl JobFilterRequest {
             until: instant("until", self.until)?,
             error: self.error,
             text: self.text,
+            group: self.group,
+            key: self.key,
+            unique_key: self.unique_key.map(|hash| unique_key(&[prefix, "unique_key"].concat(), &hash)).transpose()?,
+            priority: priority.map(|priority| priority as u8),
+            reason: self.reason,
         };
         filter.check()?;
         let Some(action) = action else { return Ok(filter) };
-        filter.states = action.states().iter().copied().filter(|state| filter.has_state(*state)).collect();
         if filter.states.is_empty() {
-            let names = Vec::from_iter(action.states().iter().map(|state| state.name())).join(", ");
+            filter.states = action.states().to_vec();
+        }
+        filter.states.retain(|state| action.applies_to(*state));
+        if filter.states.is_empty() {
+            let possible = JobState::ALL.into_iter().filter(|state| action.applies_to(*state));
+            let names = Vec::from_iter(possible.map(JobState::name)).join(", ");
             let rule = format!("changes only jobs in the states {names}, and the filter has none of them");
             return Err(Problem::invalid_field("action", rule));
         }
         Ok(filter)
     }
+}
+
+/// Parses the hash of a unique key in the field or the parameter `field`.
+fn unique_key(field: &str, text: &str) -> Result<u128, Problem> {
+    // `from_str_radix` alone would accept a sign, capitals and fewer digits, which the schema does not.
+    let is_hash = text.len() == 32 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let hash = u128::from_str_radix(text, 16).ok().filter(|_| is_hash);
+    hash.ok_or_else(|| {
+        Problem::invalid_field(field, "must be the `unique_key` of a job: 32 lowercase hexadecimal digits")
+    })
 }
 
 /// Parses the field or the parameter `cursor`.
@@ -162,7 +203,7 @@ impl JobActionRequest {
 pub struct ChangedJobs {
     /// Number of jobs that were changed.
     pub changed: u64,
-    /// Number of jobs that are unknown or in another state, that have failed for their dependencies, or whose queue is full.
+    /// Number of jobs that are unknown or in another state, that have failed for their dependencies, that are no longer kept, or whose queue is full.
     pub skipped: u64,
     /// The `cursor` of the next step, unless the action is complete.
     pub next: Option<String>,

@@ -4,6 +4,7 @@ use restante_proto::Name;
 use restante_proto::job::dependencies::{self, JobRef, WaitProgress};
 use restante_proto::job::search::JobDetails;
 use restante_proto::job::{JobInfo, JobState};
+use restante_proto::monitoring::explanation::{Cause, WaitReason};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
@@ -84,6 +85,32 @@ pub struct Job {
     /// The debounced job for which it was cancelled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced_by: Option<u64>,
+    /// Why it waits, if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<WaitReason>,
+    /// The exact condition behind `reason`, or whether it is running or stopping.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Cause>,
+    /// Its priority. This and the next three are missing if its queue has only a record of the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub priority: Option<u8>,
+    /// The first 256 bytes of its group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// The first 256 bytes of its ordering key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// The hash of its unique key in hexadecimal, while it holds or waits for that key. The cluster does not store the key itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unique_key: Option<String>,
+    /// Until when it can be retried, in RFC 3339, if it is cancelled and its queue keeps it.
+    #[cfg_attr(test, schema(format = DateTime))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry_until: Option<String>,
+    /// How many other jobs a cancel would end too, or a retry would bring back if it is cancelled. It counts up to 1000, in the queues
+    /// that the caller may use. Missing if there are none, and in a listing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub affected: Option<u32>,
 }
 
 impl From<JobInfo> for Job {
@@ -115,6 +142,14 @@ impl From<JobInfo> for Job {
             wait: None,
             dependents: None,
             replaced_by: None,
+            reason: None,
+            cause: None,
+            priority: None,
+            group: None,
+            key: None,
+            unique_key: None,
+            retry_until: None,
+            affected: None,
         }
     }
 }
@@ -144,6 +179,14 @@ impl From<JobDetails> for Job {
             wait: job.wait,
             dependents: Some(job.dependents),
             replaced_by: job.replaced_by.map(|id| id.0),
+            reason: job.cause.and_then(Cause::reason),
+            cause: job.cause,
+            priority: job.priority,
+            group: job.group,
+            key: job.key,
+            unique_key: job.unique_key.map(|hash| format!("{hash:032x}")),
+            retry_until: job.retry_until.map(|at| at.to_string()),
+            affected: Some(job.affected).filter(|jobs| *jobs > 0),
             ..Self::from(job.info)
         }
     }

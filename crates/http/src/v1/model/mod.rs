@@ -2,6 +2,7 @@
 
 pub(super) mod access;
 pub(super) mod cluster;
+pub(super) mod dry_run;
 mod inbox;
 mod job_search;
 mod jobs;
@@ -21,6 +22,7 @@ mod settings;
 pub(super) mod status;
 mod topics;
 pub(super) mod usage;
+mod workers;
 
 use std::ops::RangeInclusive;
 
@@ -44,6 +46,7 @@ pub use self::schedules::*;
 pub use self::sending::*;
 pub use self::settings::*;
 pub use self::topics::*;
+pub use self::workers::*;
 use super::problem::Problem;
 
 /// The message header that holds the payload's content type.

@@ -93,6 +93,8 @@ pub struct QueueRow {
     /// How much of the dead-letter queue's limits this queue's dead letters take, in percent. What exceeds 100 counts against
     /// the limits of this queue.
     pub dead_letter_percent: u64,
+    /// How many of `stats.delayed` wait for other jobs, and not for their time.
+    pub waiting: u64,
     /// Number of ended jobs whose record it keeps.
     pub results: u64,
     /// What those count against the limit on results, in bytes.
@@ -123,6 +125,7 @@ impl QueueRow {
             declined: queue.declined,
             declined_by_all: queue.declined_by_all,
             dead_letter_percent: queue.dead_letter_percent,
+            waiting: queue.waiting,
             results: queue.results,
             result_bytes: queue.result_bytes,
             limited_by: queue.limited_by,

@@ -252,7 +252,7 @@ pub enum MessageState {
     Ready,
     /// It is leased.
     InFlight,
-    /// It waits for an earlier message with the same key, or for the concurrency limit of its group.
+    /// It waits for an earlier message with the same key, for the concurrency limit of its group, or because its task or group is paused.
     Blocked,
     /// It waits for its next attempt.
     Retrying,

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::name;
 use crate::v1::problem::Problem;
 
-fn show_arguments(arguments: Arguments) -> BTreeMap<String, serde_json::Value> {
+pub(super) fn show_arguments(arguments: Arguments) -> BTreeMap<String, serde_json::Value> {
     let show = |value| match value {
         Value::Void => serde_json::Value::Null,
         Value::Bool(value) => value.into(),

@@ -116,7 +116,7 @@ pub struct NamespaceStatus {
     health: &'static str,
     /// One sentence that explains the health.
     headline: String,
-    /// The limits that are at least 90% used, and whatever is suspended.
+    /// The problems of its queues, inboxes and cursors, the limits that are at least 90% used, and whatever is suspended.
     problems: Vec<cluster::Problem>,
     /// What counts against the namespace's storage quota, in bytes.
     stored_bytes: u64,

@@ -4,6 +4,8 @@ use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Caller;
 use restante_proto::job::search::{JobAction, JobChange, JobCursor, JobPage, JobSearch};
+#[cfg(test)]
+use restante_proto::monitoring::explanation::WaitReason;
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::request::query;
 use restante_proto::{MessageId, limits};
@@ -22,11 +24,12 @@ use crate::v1::reply::Reply;
 const QUERIES_PER_PAGE_MAX: usize = 4;
 
 /// The actions, by their names in a query.
-const ACTIONS: [(&str, JobAction); 4] = [
+const ACTIONS: [(&str, JobAction); 5] = [
     ("retry", JobAction::Retry),
     ("cancel", JobAction::Cancel),
     ("delete", JobAction::Delete),
     ("run_now", JobAction::RunNow),
+    ("requeue", JobAction::Requeue),
 ];
 
 /// The query parameters that select jobs.
@@ -55,6 +58,20 @@ struct SearchParams {
     /// Text in the payload, ignoring case.
     #[param(min_length = 1, max_length = 256)]
     text: Option<String>,
+    /// The group. Like `key`, `unique_key` and `priority`, it matches no job that the queue has only a record of.
+    #[param(min_length = 1, max_length = 256)]
+    group: Option<String>,
+    /// The ordering key.
+    #[param(min_length = 1, max_length = 256)]
+    key: Option<String>,
+    /// The `unique_key` of a job, which is a hash.
+    #[param(pattern = "^[0-9a-f]{32}$")]
+    unique_key: Option<String>,
+    /// The priority.
+    #[param(minimum = 0, maximum = 3)]
+    priority: Option<u8>,
+    /// The reason for which the job waits.
+    reason: Option<WaitReason>,
     /// The `next` of the previous page, or the `start` of another search.
     #[param(pattern = "^[0-9a-f]{1,16}(-[0-9a-f]{1,16}){3}$")]
     cursor: Option<String>,
@@ -125,7 +142,7 @@ pub(super) async fn list(
     params(
         ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         SearchParams,
-        ("action" = Option<String>, Query, description = "Counts only the jobs in the states that this bulk action changes.", pattern = "^(retry|cancel|delete|run_now)$"),
+        ("action" = Option<String>, Query, description = "Counts only the jobs in the states that this bulk action changes.", pattern = "^(retry|cancel|delete|run_now|requeue)$"),
     ),
     responses(
         (status = 200, description = "A page of counts.", body = JobCounts),
@@ -154,11 +171,11 @@ pub(super) async fn count(
     Ok(Reply::json(StatusCode::OK, &counts).with_permit(permit))
 }
 
-/// Retries, cancels, deletes or runs jobs, by a filter or by their ids.
+/// Retries, requeues, cancels, deletes or runs jobs, by a filter or by their ids.
 ///
 /// With a filter, one request changes at most 500 jobs, so continue until `next` is null. The action leaves out the jobs that
 /// were sent or dead-lettered after it began, or after the search that its `cursor` is from. It needs `manage` on the queue,
-/// and a filter needs `consume` too.
+/// and a filter needs `consume` too. A filter selects cancelled jobs only if it names that state.
 #[cfg_attr(test, utoipa::path(
     post, path = "/v1/queues/{queue}/job-actions", tag = "jobs", operation_id = "changeJobs",
     params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
@@ -193,7 +210,11 @@ pub(super) async fn change(
 }
 
 /// Applies `change` to the jobs `ids`. It makes a step even if there are none, which checks the caller's permissions.
-async fn change_all(caller: &Caller, change: JobChange, mut ids: &[MessageId]) -> Result<ChangedJobs, Problem> {
+pub(super) async fn change_all(
+    caller: &Caller,
+    change: JobChange,
+    mut ids: &[MessageId],
+) -> Result<ChangedJobs, Problem> {
     let mut total = ChangedJobs::default();
     loop {
         let jobs = ids[..ids.len().min(limits::QUERY_RESULTS_MAX)].to_vec();

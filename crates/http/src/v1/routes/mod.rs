@@ -4,6 +4,7 @@ mod access;
 mod admin;
 mod answers;
 mod clients;
+mod controls;
 mod cursors;
 mod delayed;
 mod deliveries;
@@ -14,6 +15,7 @@ pub(super) mod events;
 mod frames;
 mod inbox;
 mod inbox_socket;
+mod job_recovery;
 mod job_search;
 mod jobs;
 mod leases;
@@ -33,6 +35,8 @@ mod schedules;
 mod socket;
 mod topics;
 mod usage;
+mod why;
+mod workers;
 
 use axum::Router;
 use axum::routing::any;
@@ -79,6 +83,7 @@ pub(crate) fn routes() -> Router {
         .route("/v1/clients/{name}/inbox/retained", get(retention::retained))
         .route("/v1/clients/{name}/inbox/retry", patch(retention::set_retry))
         .route("/v1/clients/{name}/inbox/stats", get(retention::stats))
+        .route("/v1/clients/{name}/inbox/why", get(why::inbox))
         .route("/v1/clients/{name}/messages", post(messages::send_to_client).delete(inbox::purge))
         .route("/v1/clients/{name}/messages/{offset}", get(inbox::message))
         .route("/v1/clients/{name}/messages/{offset}/ack", post(deliveries::ack))
@@ -95,6 +100,7 @@ pub(crate) fn routes() -> Router {
             put(routing::declare_exchange).get(routing::exchange).delete(routing::delete_exchange),
         )
         .route("/v1/exchanges/{exchange}/messages", post(routing::publish))
+        .route("/v1/dry-run", post(routing::dry_run))
         .route("/v1/bindings", get(routing::bindings).post(routing::bind))
         .route("/v1/bindings/{binding}", delete(routing::unbind))
         .route("/v1/queues/{queue}/declaration", get(routing::queue).put(routing::declare_queue))
@@ -116,6 +122,9 @@ pub(crate) fn routes() -> Router {
         .route("/v1/queues/{queue}/messages/{offset}", delete(queues::delete_message))
         .route("/v1/queues/{queue}/receive", post(leases::receive))
         .route("/v1/queues/{queue}/pause", post(queues::pause))
+        .route("/v1/queues/{queue}/pauses", put(controls::pause).delete(controls::resume))
+        .route("/v1/queues/{queue}/mutes", put(controls::mute).delete(controls::unmute))
+        .route("/v1/queues/{queue}/why", get(why::queue))
         .route("/v1/queues/{queue}/tasks", get(job_search::tasks))
         .route("/v1/queues/{queue}/job-counts", get(job_search::count))
         .route("/v1/queues/{queue}/job-actions", post(job_search::change))
@@ -125,14 +134,19 @@ pub(crate) fn routes() -> Router {
         .route("/v1/queues/{queue}/jobs/{job}/result", get(jobs::result))
         .route("/v1/queues/{queue}/jobs/{job}/cancel", post(jobs::cancel))
         .route("/v1/queues/{queue}/jobs/{job}/run", post(jobs::run))
+        .route("/v1/queues/{queue}/jobs/{job}/requeue", post(job_recovery::requeue))
+        .route("/v1/queues/{queue}/jobs/{job}/retry", post(job_recovery::retry))
+        .route("/v1/queues/{queue}/jobs/{job}/why", get(why::job))
         .route("/v1/queues/{queue}/retries/run", post(jobs::run_retries))
         .route("/v1/queues/{queue}/redrive", post(queues::redrive))
         .route("/v1/queues/{queue}/consumers", get(queues::consumers))
+        .route("/v1/queues/{queue}/consumers/{consumer}", delete(workers::disconnect))
         .route("/v1/queues/{queue}/subscriptions", get(topics::queue_subscriptions))
         .route(
             "/v1/queues/{queue}/subscriptions/{filter}",
             put(topics::subscribe_queue).delete(topics::unsubscribe_queue),
         )
+        .route("/v1/workers", get(workers::list))
         .route("/v1/jobs/{job}", get(jobs::find))
         .route("/v1/leases/ack", post(leases::ack_many))
         .route("/v1/leases/{lease}/ack", post(leases::ack))

@@ -18,6 +18,7 @@ use crate::v1::extract::{BindingPath, ConnectionPath, ExchangePath, Json, Option
 use crate::v1::headers::idempotency_key;
 #[cfg(test)]
 use crate::v1::model::PublishAck;
+use crate::v1::model::dry_run::{DryRun, DryRunRequest};
 use crate::v1::model::{
     AmqpConnections, AmqpQueue, AmqpQueueRequest, Binding, BindingRequest, Bindings, Exchange, ExchangeRequest,
     Exchanges, OverridesRequest,
@@ -172,6 +173,29 @@ pub(super) async fn publish(
     let route = vec![(headers::EXCHANGE.into(), name.to_string()), (headers::ROUTING_KEY.into(), routing_key.into())];
     let ack = send_one(&caller.connect()?, &posted.message.from()?, key.as_deref(), posted.encode(route)?).await?;
     Ok(Reply::json(StatusCode::CREATED, &ack))
+}
+
+/// Shows where a publish to a topic or an exchange would go, and why not elsewhere. It publishes nothing.
+///
+/// It needs the permission to publish there, or to monitor it.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/v1/dry-run", tag = "topics", operation_id = "dryRun",
+    request_body(content = DryRunRequest, content_type = "application/json"),
+    responses(
+        (status = 200, description = "The targets and the routes, even if the publish would be rejected.", body = DryRun),
+        (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`invalid_argument`, `invalid_setting`, `feature_level`", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The request body, or a name in it, is too large.", body = Problem, content_type = "application/problem+json"),
+    ),
+))]
+pub(super) async fn dry_run(
+    Extension(caller): Extension<Caller>,
+    Json(body, _permit): Json<DryRunRequest>,
+) -> Result<Reply, Problem> {
+    let RoutingAnswer::DryRun(found) = read(&caller, RoutingQuery::DryRun(body.parse()?)).await? else {
+        return Err(Problem::unexpected_answer());
+    };
+    Ok(Reply::json(StatusCode::OK, &DryRun::from(found)))
 }
 
 /// Lists the bindings whose two ends the caller may monitor.

@@ -9,11 +9,9 @@ use crate::state::{ensure, malformed};
 use crate::{Applied, Bound, Connection, Event, Life, Model, Owner};
 
 impl Model {
-    /// Whether a lease with a deadline or a grace period is running. The leader then writes an entry every second.
+    /// Whether a lease with a deadline or a timeout, or a grace period is running. The leader then writes an entry every second.
     pub fn has_leases(&self) -> bool {
-        self.consumers
-            .values()
-            .any(|it| (it.bound.is_none() && !it.leases.is_empty()) || matches!(it.life, Life::Lost { .. }))
+        self.consumers.values().any(|it| it.check_at.is_some() || matches!(it.life, Life::Lost { .. }))
     }
 
     /// The [subscribed](crate::ModelConsumer::is_subscribed) consumers of a queue, oldest first.

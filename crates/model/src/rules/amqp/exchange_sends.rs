@@ -57,7 +57,10 @@ impl Model {
         // A connection waits for a full queue, which cannot help a message that exceeds the whole quota.
         let is_final = self.connections.contains_key(&message.producer)
             && route.rejecting.iter().any(|id| message.cost() > self.limit(*id).bytes);
-        ensure(!route.is_overfull, if is_final { SendRejection::LargerThanQueue } else { SendRejection::QueueFull })?;
+        ensure(
+            route.overfull.is_empty(),
+            if is_final { SendRejection::LargerThanQueue } else { SendRejection::QueueFull },
+        )?;
         let (caller, sender) = self.sender_of(message.producer);
         let mut routed = [(self.address((caller.clone(), sender), message, to.clone(), options), route)];
         self.admit(&caller, options.idempotency_key.map(|_| sender), &mut routed, 0)?;

@@ -54,11 +54,11 @@ pub struct Matched {
 /// One step of a message from an exchange: where it leads, its policy or `None` if it is suspended, and for whom it acts.
 type Step<'a> = (BindingTarget, Option<WhenFull>, Option<&'a Actor>);
 
-fn words(key: &str) -> Vec<&str> {
+pub(super) fn words(key: &str) -> Vec<&str> {
     if key.is_empty() { Vec::new() } else { key.split('.').collect() }
 }
 
-fn matches_pattern(pattern: &[&str], key: &[&str]) -> bool {
+pub(super) fn matches_pattern(pattern: &[&str], key: &[&str]) -> bool {
     match (pattern, key) {
         (["#", rest @ ..], _) => (0..=key.len()).any(|skipped| matches_pattern(rest, &key[skipped..])),
         ([wanted, rest @ ..], [word, later @ ..]) => [*word, "*"].contains(wanted) && matches_pattern(rest, later),
@@ -67,7 +67,7 @@ fn matches_pattern(pattern: &[&str], key: &[&str]) -> bool {
 }
 
 /// A void argument asks only that the header is present.
-fn matches_table(stored: &StoredBinding, table: &Arguments) -> bool {
+pub(super) fn matches_table(stored: &StoredBinding, table: &Arguments) -> bool {
     let mut wanted = stored.binding.arguments.clone();
     wanted.retain(|name, _| name != WHEN_FULL || stored.always_waits);
     let mode = if let Some(Value::Text(mode)) = wanted.remove("x-match") { mode } else { "all".to_owned() };

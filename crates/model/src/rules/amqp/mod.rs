@@ -2,6 +2,7 @@
 
 mod connections;
 mod declarations;
+mod dry_run;
 mod exchange_sends;
 pub(super) mod lengths;
 pub(crate) mod matching;

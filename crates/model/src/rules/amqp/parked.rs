@@ -148,6 +148,7 @@ impl Model {
                 return self.leave(Work::DeletedParkedLetters, log, Some(Rest::All));
             }
             self.parked_letters.take(&key);
+            self.count_deleted_letter();
         }
     }
 }

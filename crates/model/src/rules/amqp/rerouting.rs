@@ -126,6 +126,9 @@ impl Model {
         }
         let job = self.job_key(id, stored.message.id);
         self.nodes.get_mut(&job).into_iter().for_each(|node| node.is_dead_letter = false);
+        if !self.destinations[&id].has_dead_letter_exchange() {
+            self.count_unroutable(self.destinations[&id].namespace);
+        }
         self.add_dead_letter(id, stored, reason);
         self.issue_receipts();
     }
@@ -213,6 +216,9 @@ impl Model {
                 return;
             };
             self.dead_letters.take(&place);
+            if copies.is_empty() {
+                self.count_unroutable(self.destinations[&id].namespace);
+            }
             let mut entering = Vec::new();
             for (target, copy) in copies {
                 match copy {
@@ -293,6 +299,7 @@ impl Model {
                 return self.leave(Work::DeletedLetters, self.log_of(id), Some(Rest::All));
             }
             self.dead_letters.take(&(self.log_of(id), number));
+            self.count_deleted_letter();
         }
     }
 }

@@ -98,7 +98,7 @@ impl Model {
         ids
     }
 
-    /// When a queue next has a token for a ready message, ends a pause, stops waiting for a consumer, or loses a result.
+    /// When a queue next has a token for a ready message, ends a pause, stops waiting for a consumer, or loses a result or a cancelled job.
     fn next_review(&self, of @ Destination { queue, .. }: &Destination) -> Option<Time> {
         if let Some(stamp) = self.paused_at {
             return Some(stamp.elapsed);
@@ -112,6 +112,7 @@ impl Model {
         [token, end_of_pause, self.next_rerouting(of), self.suspects_review(of), self.declined_review(of), expiry]
             .into_iter()
             .flatten()
+            .chain(self.next_cancelled_expiry(of.id))
             .min()
     }
 

@@ -8,8 +8,8 @@ use crate::rules::destinations::queues::valid_lease;
 use crate::rules::timers::due_in_order;
 use crate::state::{ensure, later};
 use crate::{
-    Applied, Attachment, Bound, Ending, Event, Lease, Life, Model, ModelConsumer, Owner, Removal, Response, Status,
-    Table, Work,
+    Applied, Attachment, Bound, Deadline, Ending, Event, Lease, Life, Model, ModelConsumer, Owner, Removal, Response, Status,
+    Stop, Table, Work,
 };
 
 /// How long an ended consumer is remembered at least, in milliseconds.
@@ -52,10 +52,24 @@ impl ModelConsumer {
         if let Life::Ended(at) = self.life { Some(at) } else { None }
     }
 
-    fn set_lease(&mut self, tag: Tag, lease: Lease) {
+    pub(super) fn set_lease(&mut self, tag: Tag, lease: Lease) {
         self.leases.put(tag, lease);
-        self.check_at =
-            Some(self.check_at.unwrap_or(lease.deadline).min(lease.deadline)).filter(|_| self.bound.is_none());
+        if self.has_deadline(lease) {
+            self.check_by(lease.deadline);
+        }
+    }
+
+    pub(super) fn has_deadline(&self, lease: Lease) -> bool {
+        self.bound.is_none() || lease.stop.is_some()
+    }
+
+    /// Has its leases checked at `time` at the latest.
+    pub(super) fn check_by(&mut self, time: Time) {
+        self.check_at = Some(self.check_at.unwrap_or(time).min(time));
+    }
+
+    fn first_deadline(&self) -> Option<Time> {
+        self.leases.values().filter(|lease| self.has_deadline(**lease)).map(|lease| lease.deadline).min()
     }
 
     fn report_started(&mut self, tag: Tag) {
@@ -134,6 +148,7 @@ impl Model {
         self.check_connection(&call.owner(), connection)?;
         let current = known.filter(|id| attach.resumes.unwrap_or(*id) == *id && !self.consumers[id].has_ended());
         let current = current.filter(|id| self.consumers[id].connection() == connection);
+        let current = current.filter(|id| !self.consumers[id].is_disconnected);
         let resumes = new.resumes(attach, Epoch(0), current.map(|id| &self.consumers[&id].attachment))?;
         let id = match known {
             None => self.add_consumer(call, attach.name, new, options)?,
@@ -181,6 +196,7 @@ impl Model {
             confirms_stops,
             build: None,
             bound,
+            is_disconnected: false,
         };
         let id = self.new_id(call);
         self.consumers.put(id, consumer);
@@ -229,7 +245,8 @@ impl Model {
     pub(in crate::rules) fn lease(&mut self, id: ConsumerId, offset: Offset) {
         let granted_at = (!self.follows_previous_release()).then_some(self.now.elapsed);
         let lease_ms = self.consumers[&id].bound.map_or(self.lease_ms(id), |_| u64::MAX);
-        let lease = Lease { offset, granted_at, deadline: later(self.now.elapsed, lease_ms), is_cancelled: false };
+        let deadline = later(self.now.elapsed, lease_ms);
+        let lease = Lease { offset, granted_at, deadline, is_cancelled: false, stop: None, timed_from: None };
         let consumer = &mut self.consumers[&id];
         if consumer.leases.is_empty() {
             consumer.progress_at = self.now.elapsed;
@@ -241,6 +258,7 @@ impl Model {
         if !consumer.reports_starts {
             consumer.started = tag;
         }
+        self.schedule_timeout(id);
         self.destinations[&place.id].messages[&offset].status = Status::Leased(id, tag);
         let stored = self.destinations[&place.id].messages[&offset].clone();
         self.destinations[&place.id].queue.has_served_suspect &= stored.history.is_suspect;
@@ -265,6 +283,7 @@ impl Model {
             let status = self.lease_status(&call.owner(), id, started);
             return Response::Settled(0, settlements.iter().map(|(tags, _)| (*tags, status)).collect());
         }
+        self.start_timeouts(id, started);
         self.consumers[&id].report_started(started);
         prefetch.into_iter().for_each(|change| self.consumers[&id].change_prefetch(change));
         let lease_ms = self.lease_ms(id);
@@ -306,23 +325,45 @@ impl Model {
 
     pub(in crate::rules) fn cancel_lease(&mut self, id: ConsumerId, tag: Tag) {
         let consumer = &mut self.consumers[&id];
-        if consumer.confirms_stops {
+        if consumer.leases[&tag].stop.is_some() {
+            self.stop_lease(id, tag, Stop::Cancel);
+        } else if consumer.confirms_stops {
             consumer.leases[&tag].is_cancelled = true;
             let place = consumer.queue.clone();
             let offset = consumer.leases[&tag].offset;
             let message = self.destinations[&place.id].messages[&offset].message.clone();
             self.emit(Event::LeaseCancelled { place, consumer: id, tag, message });
         } else {
+            // The attempt may go on unnoticed, so a retry waits for the end that the lease would have had.
+            let queue = consumer.queue.id;
+            let job = self.destinations[&queue].messages[&self.consumers[&id].leases[&tag].offset].message.id;
+            let until = self.stop_deadline(id, tag);
             self.end_cancelled(id, tag, Ending::Cancelled);
+            if let Some(key) = self.find_cancelled(queue, job) {
+                self.cancelled_jobs[&key].due = Some(Deadline::Elapsed(until));
+            }
         }
         self.consumer_changed(id);
     }
 
+    /// Ends the lease of a job that is cancelled or stopped. How the lease ends has no effect on what becomes of the job.
     fn end_cancelled(&mut self, id: ConsumerId, tag: Tag, cause: Ending) {
+        let nack = self.consumers[&id].leases[&tag].stop.and_then(Stop::nack);
+        if let Some(error) = nack.as_ref().and_then(Nack::error).filter(|_| cause != Ending::QueueDeleted) {
+            self.end_attempt(id, tag, Some(error));
+        }
         let (queue, offset) = self.end_lease(id, tag, cause);
         self.consumers[&id].endings.put(tag, LeaseStatus::Cancelled);
-        if cause != Ending::QueueDeleted {
-            self.withdraw(queue, offset, Removal::Cancelled);
+        match nack {
+            _ if cause == Ending::QueueDeleted => {}
+            Some(nack) => {
+                self.nack(queue, offset, &nack);
+                self.issue_receipts();
+            }
+            None => {
+                self.keep_queued(queue, offset);
+                self.withdraw(queue, offset, Removal::Cancelled);
+            }
         }
     }
 
@@ -378,11 +419,16 @@ impl Model {
         self.issue_receipts();
     }
 
+    /// A consumer's own extension. It has no effect on a lease that has no deadline or is stopped.
     fn extend(&mut self, id: ConsumerId, tag: Tag, deadline: Time) {
-        let consumer = &mut self.consumers[&id];
-        if consumer.bound.is_some() {
-            return;
+        let consumer = &self.consumers[&id];
+        if consumer.bound.is_none() && consumer.leases[&tag].stop.is_none() {
+            self.move_deadline(id, tag, deadline);
         }
+    }
+
+    fn move_deadline(&mut self, id: ConsumerId, tag: Tag, deadline: Time) {
+        let consumer = &mut self.consumers[&id];
         let place = consumer.queue.clone();
         let lease = Lease { deadline, ..consumer.leases[&tag] };
         consumer.set_lease(tag, lease);
@@ -390,16 +436,20 @@ impl Model {
         self.emit(Event::LeaseExtended { place, consumer: id, tag, lease, message });
     }
 
-    /// The time since the `previous` entry does not count against the leases and grace periods that were running then.
+    /// The time since the `previous` entry does not count against the leases, job timeouts and grace periods that were running then.
     pub(in crate::rules) fn extend_after_outage(&mut self, previous: Time) {
         let outage_ms = self.now.elapsed.0 - previous.0;
         self.forfeit_tokens(outage_ms);
-        for id in self.consumers.keys_where(|it| it.bound.is_none() && it.next_check().is_some()) {
-            for (tag, lease) in self.consumers[&id].leases.clone().iter().filter(|(_, it)| it.deadline > previous) {
-                self.extend(id, *tag, later(lease.deadline, outage_ms));
+        let is_timed = |it: &ModelConsumer| it.check_at.is_some() || (it.bound.is_none() && it.next_check().is_some());
+        for id in self.consumers.keys_where(is_timed) {
+            for (tag, lease) in self.consumers[&id].leases.clone().iter() {
+                if lease.deadline > previous && self.consumers[&id].has_deadline(*lease) {
+                    self.move_deadline(id, *tag, later(lease.deadline, outage_ms));
+                }
             }
+            self.postpone_timeouts(id, outage_ms);
             let consumer = &mut self.consumers[&id];
-            consumer.check_at = consumer.leases.values().map(|lease| lease.deadline).min();
+            consumer.check_at = consumer.first_deadline();
             if let Life::Lost { until, since, .. } = &mut consumer.life
                 && *until > previous
             {
@@ -471,7 +521,8 @@ impl Model {
             for tag in self.consumers[&id].leases.keys_where(|lease| lease.deadline <= now) {
                 self.lapse(id, tag, Ending::Expired, among);
             }
-            self.consumers[&id].check_at = self.consumers[&id].leases.values().map(|lease| lease.deadline).min();
+            self.stop_timed_out(id);
+            self.consumers[&id].check_at = self.consumers[&id].first_deadline();
             self.consumer_changed(id);
         }
     }
@@ -518,9 +569,10 @@ impl Model {
         self.consumer_changed(id);
     }
 
-    /// A consumer that polled ends with its last lease. One with credit is served at the end of the entry, and one that
+    /// A consumer that polled or was disconnected ends with its last lease. One with credit is served at the end of the entry, and one that
     /// stops receiving may be the one that was being drained.
-    fn consumer_changed(&mut self, id: ConsumerId) {
+    pub(in crate::rules) fn consumer_changed(&mut self, id: ConsumerId) {
+        self.schedule_timeout(id);
         let consumer = &self.consumers[&id];
         if consumer.is_isolating && consumer.leases.is_empty() && !self.follows_previous_release() {
             self.destinations[&consumer.queue.id].queue.suspects_since = self.now.elapsed;
@@ -530,7 +582,7 @@ impl Model {
             consumer.check_at = None;
             consumer.is_isolating = false;
             consumer.has_shared_lapse = false;
-            if consumer.life == Life::Running && !consumer.attachment.is_pushed {
+            if consumer.life == Life::Running && (!consumer.attachment.is_pushed || consumer.is_disconnected) {
                 return self.end_consumer(id, Ending::Finished);
             }
         }

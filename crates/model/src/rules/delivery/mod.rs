@@ -6,3 +6,4 @@ mod dispatch;
 mod inboxes;
 pub(super) mod leases;
 pub(super) mod retries;
+mod stops;

@@ -222,9 +222,9 @@ impl Model {
 
     /// The first suspect to be ready starts the wait for an idle consumer.
     pub(in crate::rules) fn make_ready(&mut self, id: Id, offset: Offset) {
+        self.destinations[&id].messages[&offset].status = Status::Waiting;
+        self.take_slot(id, offset);
         let of = &mut self.destinations[&id];
-        of.messages[&offset].status = Status::Waiting;
-        of.take_slot(offset);
         if of.messages[&offset].declined.is_some() && of.declined().len() > limits::DECLINED_LANES_MAX {
             of.messages[&offset].declined.iter_mut().for_each(|(_, builds)| builds.clear());
         }

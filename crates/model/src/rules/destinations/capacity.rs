@@ -95,7 +95,7 @@ impl Model {
         (self.used(id) + more).fits(self.limit(id))
     }
 
-    fn can_free_capacity(&self, id: Id, more: Load) -> bool {
+    pub(in crate::rules) fn can_free_capacity(&self, id: Id, more: Load) -> bool {
         self.destinations[&id].drops_oldest()
             && self.destinations[&id].replayed_bytes() == 0
             && (self.reserved(id) + more).fits(self.limit(id))

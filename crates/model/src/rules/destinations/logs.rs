@@ -82,6 +82,7 @@ impl Model {
         }
         self.destinations.take(&id);
         self.discard_parked(id);
+        self.discard_all_cancelled(id);
         if deleted.role == Role::Queue {
             self.orphan_bindings_to(
                 deleted.namespace,
@@ -127,6 +128,23 @@ impl Model {
         }
     }
 
+    /// Counts a publish or a dead letter that has no target.
+    pub(in crate::rules) fn count_unroutable(&mut self, namespace: restante_proto::NamespaceId) {
+        if !self.follows_release_0_3() {
+            self.counters.received += 1;
+            self.counters.unroutable += 1;
+            self.namespaces.get_mut(&namespace).into_iter().for_each(|it| it.unroutable += 1);
+        }
+    }
+
+    /// Counts a dead letter that is discarded with its queue.
+    pub(in crate::rules) fn count_deleted_letter(&mut self) {
+        if !self.follows_release_0_3() {
+            self.counters.received += 1;
+            Removal::Deleted.count_in(&mut self.counters);
+        }
+    }
+
     /// Gives a copy the next offset of a destination, whatever its limits.
     pub(in crate::rules) fn append(&mut self, id: Id, mut stored: Stored, cause: Arrival) -> Offset {
         self.count(id, |counters| counters.received += u64::from(cause != Arrival::Returned));
@@ -148,7 +166,8 @@ impl Model {
         let place = destination.place();
         let offset = destination.end;
         destination.messages.put(offset, stored.clone());
-        destination.take_slot(offset);
+        self.take_slot(id, offset);
+        let destination = &self.destinations[&id];
         let is_compacted = destination.topic.retention.last_per_key && stored.key.is_some();
         let previous = destination
             .messages
@@ -216,11 +235,12 @@ impl Model {
         }
     }
 
-    /// Removes all messages that are not leased or scheduled.
+    /// Removes all messages that are not leased or scheduled, and the cancelled jobs that a queue keeps.
     pub(in crate::rules) fn purge(&mut self, id: Id) -> Outcome {
         let of = &mut self.destinations[&id];
         let messages = of.messages.values().filter(|stored| !stored.is_leased()).count() as u64;
         of.purge = Some(Offset(0)..=of.end);
+        of.queue.cancelled_purged_up_to = of.queue.last_cancelled;
         self.enforce_limits(id);
         self.entry.to_review.insert(id);
         Outcome::Removed { messages, more: false, as_of: None }

@@ -97,6 +97,13 @@ impl Model {
         self.change_rate_limit(id, old.rate_limit);
         self.expire_results(id);
         self.change_group_limit(id, old.group_concurrency_limit);
+        let of = self.destinations[&id].clone();
+        if of.queue.settings.default_task != old.default_task && of.has_pauses() {
+            self.apply_pauses(id);
+        }
+        if of.queue.settings.job_timeout_ms != old.job_timeout_ms {
+            self.consumers_of(id).into_iter().for_each(|consumer| self.consumer_changed(consumer));
+        }
         let grace_ms = self.destinations[&id].queue.settings.grace_ms;
         for consumer in self.consumers.keys_where(|it| it.queue.id == id && grace_ms != old.grace_ms) {
             if let Life::Lost { since, max_ms, .. } = self.consumers[&consumer].life {

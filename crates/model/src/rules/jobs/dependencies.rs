@@ -114,11 +114,14 @@ impl Model {
         }
     }
 
-    /// Dependencies are kept while their job can run or has a record, and those of a barrier also while it has dependents.
+    /// Dependencies are kept while their job can run, can be retried or has a record, and those of a barrier also while it has dependents.
     fn has_unreadable_dependencies(&self, job: JobKey) -> bool {
         let Node { waiter: Some(waiter), ended: Some(_), is_dead_letter: false, .. } = &self.nodes[&job] else {
             return false;
         };
+        if self.kept_as(job).is_some() {
+            return false;
+        }
         let Some(of) = self.queue_of(job).filter(|_| waiter.removed == 0) else { return true };
         let is_nested = waiter.wait.is_barrier && !self.dependents(job).is_empty();
         !is_nested && of.queue.results().all(|record| record.details.info.id != job.1)
@@ -151,8 +154,20 @@ impl Model {
         let verdict = self.nodes[&dependency].verdict();
         let before = self.nodes[&job].verdict();
         let waiter = self.waiter_mut(job);
-        waiter.dependencies.iter_mut().filter(|(it, _)| *it == dependency).for_each(|(_, it)| *it = verdict);
-        let (cause, what) = match (verdict, waiter.wait.on_failure) {
+        let counted = waiter.dependencies.iter_mut().find(|(it, _)| *it == dependency).expect("the job depends on it");
+        let earlier = std::mem::replace(&mut counted.1, verdict);
+        let policy = waiter.wait.on_failure;
+        // A job that was cancelled by this dependency, or together with it, comes back with it.
+        let was_held_back = match waiter.end {
+            None => earlier == Verdict::Failed(JobState::Cancelled),
+            Some(WaitEnd::Complete) => false,
+            Some(_) => matches!(earlier, Verdict::Retryable | Verdict::Failed(_)),
+        };
+        let follows = self.kept_as(job).is_some_and(|key| self.cancelled_jobs[&key].follows_dependency);
+        if was_held_back && follows && matches!(verdict, Verdict::Pending | Verdict::Acked) {
+            self.restore_cancelled(job);
+        }
+        let (cause, what) = match (verdict, policy) {
             (Verdict::Pending | Verdict::Acked, _) | (Verdict::Retryable, OnFailure::Wait) | (_, OnFailure::Run) => {
                 if self.nodes[&job].verdict() != before {
                     self.mark(job);
@@ -198,6 +213,9 @@ impl Model {
     /// The job passes through its queue into the dead-letter queue. It is cancelled if its dependency was, or if that has no room.
     fn fail_waiting(&mut self, job: JobKey, cause: WaitEnd, error: String) {
         let Some((queue, key)) = self.end_wait(job, cause) else { return };
+        if cause == WaitEnd::DependencyCancelled {
+            self.keep_scheduled(queue, key, true, false);
+        }
         let mut without_it = self.clone();
         without_it.scheduled.take(&key);
         if cause == WaitEnd::DependencyCancelled || !without_it.can_dead_letter(queue, &self.scheduled[&key].stored) {

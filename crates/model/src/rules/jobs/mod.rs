@@ -1,7 +1,9 @@
 //! Jobs: the messages of a queue, followed by id. A queue that keeps results records how each of them ends.
 
 mod attempts;
+mod cancelled;
 mod continuations;
+mod controls;
 mod declined;
 pub(super) mod dependencies;
 mod relations;
@@ -180,10 +182,21 @@ impl Model {
         let of = &self.destinations[&queue];
         self.check_cancel(actor, of, &[id])?;
         match (self.job(of, id)?.state, self.locate(of, id)) {
-            (state, Some(at)) if !state.has_ended() => self.remove_job(queue, at, Removal::Cancelled),
+            (state, Some(at)) if !state.has_ended() => self.cancel_and_keep(queue, at, false),
             (state, _) => ensure(state == JobState::Cancelled, ErrorCode::WrongJobState { id, state })?,
         }
         Ok(())
+    }
+
+    /// A running job is kept once its lease has ended.
+    fn cancel_and_keep(&mut self, queue: Id, at: Location, is_bulk: bool) {
+        match at {
+            Location::Queued(offset) if self.destinations[&queue].messages[&offset].is_leased() => {}
+            Location::Queued(offset) if !self.awaits_purge(queue, offset) => self.keep_queued(queue, offset),
+            Location::Scheduled(key) => self.keep_scheduled(queue, key, false, is_bulk),
+            _ => {}
+        }
+        self.remove_job(queue, at, Removal::Cancelled);
     }
 
     /// A running job is cancelled, whatever the cause.
@@ -195,6 +208,7 @@ impl Model {
             },
             Location::Scheduled(key) => self.unschedule_copy(key, cause),
             Location::DeadLetter(holder, offset) => self.withdraw(holder, offset, cause),
+            Location::Cancelled(key) => self.discard_cancelled(key),
             Location::Recorded(_) => {}
         }
     }
@@ -216,6 +230,12 @@ impl Model {
     pub(super) fn change_jobs(&mut self, actor: &Actor, change: &JobChange) -> Result<Outcome, ErrorCode> {
         let of = self.queue(actor.namespace, &change.queue)?;
         let mut states = change.action.states().to_vec();
+        // A bulk action, which has an `as_of`, changes cancelled jobs only if it names that state.
+        if matches!(change.action, JobAction::Retry | JobAction::Delete)
+            && (change.as_of.is_none() || !change.states.is_empty())
+        {
+            states.push(JobState::Cancelled);
+        }
         states.retain(|state| change.states.is_empty() || change.states.contains(state));
         if states.contains(&JobState::DeadLettered) {
             self.authorize(actor, &[Need::On(Action::Manage, Kind::Queue, self.dead_letter_queue(of).to_string())])?;
@@ -236,18 +256,27 @@ impl Model {
             let found = self
                 .locate(of, *id)
                 .filter(|at| id.index() <= as_of && states.contains(&self.job_at(of, *at).info.state));
-            let is_changed = found.is_some_and(|at| self.change_job(queue, at, change.action, as_of));
+            let is_changed = found.is_some_and(|at| self.change_job(queue, at, change));
             *if is_changed { &mut changed } else { &mut skipped } += 1;
         }
         Ok(Outcome::Changed { changed, skipped })
     }
 
     /// A job that has failed after `as_of` is not run again, so a step is safe to repeat.
-    fn change_job(&mut self, queue: Id, at: Location, action: JobAction, as_of: u64) -> bool {
+    fn change_job(&mut self, queue: Id, at: Location, change: &JobChange) -> bool {
+        let as_of = change.as_of.unwrap_or(u64::MAX);
         let Some(stored) = self.copy_at(&self.destinations[&queue], at) else { return false };
-        match (action, at) {
+        match (change.action, at) {
             (_, Location::DeadLetter(..)) if stored.failed_in > as_of || stored.is_leased() => return false,
-            (JobAction::Cancel, _) => self.remove_job(queue, at, Removal::Cancelled),
+            (_, Location::Cancelled(_)) if stored.failed_in > as_of => return false,
+            (JobAction::Requeue, Location::Queued(offset)) => return self.requeue_job(queue, offset),
+            (JobAction::Retry, Location::Cancelled(key)) => return self.retry_cancelled(queue, key),
+            // These two find a leased job only if it is cancelled, and its consumer has yet to stop it.
+            (JobAction::Retry, Location::Queued(offset)) if stored.is_leased() => {
+                return !self.follows_release_0_3() && self.requeue_job(queue, offset);
+            }
+            (JobAction::Delete, _) if stored.is_leased() => return false,
+            (JobAction::Cancel, _) => self.cancel_and_keep(queue, at, change.as_of.is_some()),
             (JobAction::Delete, _) => self.remove_job(queue, at, Removal::Purged),
             (_, Location::DeadLetter(holder, offset)) => return self.redrive_one(holder, offset, None),
             _ => return stored.failed_in <= as_of && self.end_delay(queue, at),

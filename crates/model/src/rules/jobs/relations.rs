@@ -106,7 +106,7 @@ impl Model {
         Some(Node {
             sender: self.sender_at(of, at).cloned(),
             task: copy.map_or(job.task, |it| it.message.counted_task()),
-            ended: matches!(at, Location::DeadLetter(..) | Location::Recorded(_)).then_some(job.info.state),
+            ended: (!matches!(at, Location::Queued(_) | Location::Scheduled(_))).then_some(job.info.state),
             is_dead_letter: copy.is_some_and(|it| it.charged_to == Some(self.log_of(of.id))),
             result: job.info.result,
             ..Node::default()

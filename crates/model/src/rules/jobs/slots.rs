@@ -1,4 +1,6 @@
 //! The concurrency limit of groups. A job of a group needs a **slot** while it is ready or leased.
+//!
+//! A [paused](super::controls) job is blocked in the same way, and has no slot.
 
 use std::cmp::Reverse;
 
@@ -19,18 +21,25 @@ impl Destination {
             .is_none_or(|limit| !self.queue.is_collecting_slots() && (others.count() as u64) < limit)
     }
 
-    /// Gives a slot to a job that is otherwise ready, or has it wait for one.
-    pub(in crate::rules) fn take_slot(&mut self, offset: Offset) {
-        if self.queue.settings.group_concurrency_limit.is_some()
-            && self.messages[&offset].group != 0
-            && !self.waits_for_key(offset)
-        {
-            self.messages[&offset].slot = if self.has_slot_for(offset) { Slot::Held } else { Slot::Awaited };
-        }
+    fn needs_slot(&self, offset: Offset) -> bool {
+        self.queue.settings.group_concurrency_limit.is_some() && self.messages[&offset].group != 0
     }
 }
 
 impl Model {
+    /// Pauses a job that is otherwise ready, gives it a slot, or has it wait for one.
+    pub(in crate::rules) fn take_slot(&mut self, id: Id, offset: Offset) {
+        let of = &mut self.destinations[&id];
+        if of.is_job_paused(offset) && !of.waits_for_key(offset) {
+            let group = of.messages[&offset].group;
+            if std::mem::replace(&mut of.messages[&offset].slot, Slot::Paused) == Slot::Held {
+                self.pass_slot(id, group);
+            }
+        } else if of.needs_slot(offset) && !of.waits_for_key(offset) {
+            of.messages[&offset].slot = if of.has_slot_for(offset) { Slot::Held } else { Slot::Awaited };
+        }
+    }
+
     /// Gives a free slot of a group to the oldest job of the highest priority that waits for one. Returns whether it did.
     pub(in crate::rules) fn pass_slot(&mut self, id: Id, group: u64) -> bool {
         let of = &mut self.destinations[&id];
@@ -44,16 +53,36 @@ impl Model {
 
     /// A lower limit collects the slots and gives them out again. A higher one only gives out more.
     pub(in crate::rules) fn change_group_limit(&mut self, id: Id, old: Option<u64>) {
+        let has_pauses = self.destinations[&id].has_pauses();
         let queue = &mut self.destinations[&id].queue;
         let new = queue.settings.group_concurrency_limit;
         if new != old {
             let collects = new.is_some() && (old.is_none() || new < old || queue.is_collecting_slots());
+            // An unfinished change of the pauses must not be dropped.
+            let collects = collects || (has_pauses && queue.is_collecting_slots());
             queue.regrouping = Some((if collects { Regrouping::Collect } else { Regrouping::GiveOut }, Offset(0)));
             self.regroup(id);
         }
     }
 
-    /// A running job keeps its slot, even beyond the limit.
+    /// A running job keeps its slot, even beyond the limit, and is not paused.
+    fn collect_slot(&mut self, id: Id, offset: Offset) {
+        let of = &mut self.destinations[&id];
+        let job = &of.messages[&offset];
+        of.messages[&offset].slot = match job.status {
+            Status::Leased(..) if of.needs_slot(offset) => Slot::Held,
+            Status::Leased(..) | Status::Retrying(_) => return,
+            Status::Waiting if of.waits_for_key(offset) => return,
+            Status::Waiting if of.is_job_paused(offset) => Slot::Paused,
+            Status::Waiting if job.slot == Slot::Paused => {
+                of.messages[&offset].slot = Slot::Unused;
+                return self.make_ready(id, offset);
+            }
+            Status::Waiting if of.needs_slot(offset) => Slot::Awaited,
+            Status::Waiting => return,
+        };
+    }
+
     pub(in crate::rules) fn regroup(&mut self, id: Id) {
         while let Some((pass, from)) = self.destinations[&id].queue.regrouping {
             let of = self.destinations[&id].clone();
@@ -69,10 +98,8 @@ impl Model {
             if !self.reaches(Work::Regrouping, self.log_of(id), position) {
                 return self.leave(Work::Review, self.log_of(id), Some(Rest::All));
             }
-            let needs_slot = job.group != 0 && !of.waits_for_key(offset) && !matches!(job.status, Status::Retrying(_));
-            if pass == Regrouping::Collect && needs_slot {
-                self.destinations[&id].messages[&offset].slot =
-                    if job.is_leased() { Slot::Held } else { Slot::Awaited };
+            if pass == Regrouping::Collect {
+                self.collect_slot(id, offset);
             } else if job.slot == Slot::Awaited && self.pass_slot(id, job.group) {
                 // The slot may have gone to a later job with a higher priority.
                 continue;

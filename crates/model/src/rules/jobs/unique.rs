@@ -44,6 +44,10 @@ impl Model {
             let (UniqueMode::Debounce { max_wait_ms }, Some(at)) = (mode, at) else {
                 at.into_iter().filter(|_| holds_keys).for_each(|at| self.merge(queue, at, options));
                 self.record_packet_id(self.producers[&message.producer].sender, message.producer, options);
+                if !self.follows_release_0_3() {
+                    self.count(queue, |counters| counters.received += 1);
+                    self.count(queue, |counters| counters.merged += 1);
+                }
                 return Ok(SendOutcome::Merged(last));
             };
             let left_ms = later(first_sent, max_wait_ms).0.saturating_sub(self.now.elapsed.0);
@@ -201,7 +205,7 @@ impl Model {
         line.into_values().collect()
     }
 
-    pub(super) fn first_in_line(&self, log: u64, key: &UniqueKey) -> Option<JobKey> {
+    pub(crate) fn first_in_line(&self, log: u64, key: &UniqueKey) -> Option<JobKey> {
         self.line(log, key).first().copied()
     }
 
@@ -307,10 +311,11 @@ impl Model {
         [job].into_iter().chain(node.continues).find(|it| self.has_exclusive_key(*it))
     }
 
-    /// A job that is no longer active frees its key, but remembers it for as long as a redrive could bring it back.
+    /// A job that is no longer active frees its key, but remembers it for as long as a redrive or a retry could bring it back.
     pub(super) fn update_key(&mut self, job: JobKey) {
         let node = &self.nodes[&job];
         let may_return = match node.exclusion {
+            Some(_) if self.kept_as(job).is_some() => true,
             Some(Exclusion::UntilEnded) => node.verdict() == Verdict::Retryable,
             Some(Exclusion::Debounced) => node.is_dead_letter,
             None => false,
@@ -320,11 +325,13 @@ impl Model {
         }
     }
 
-    /// A debounced dead letter stays the last job of its key, by which a redrive tells that no newer one was sent.
+    /// A debounced dead letter stays the last job of its key, by which a redrive tells that no newer one was sent. So does a
+    /// cancelled job that is kept, unless other jobs are in its line.
     pub(super) fn free_key(&mut self, job: JobKey, may_return: bool) {
         let Some(key) = self.nodes[&job].unique.clone() else { return };
         self.leave_line(job);
-        let stays_last = may_return && self.nodes[&job].exclusion == Some(Exclusion::Debounced);
+        let yields = self.kept_as(job).is_some() && self.first_in_line(job.0, &key).is_some();
+        let stays_last = may_return && self.nodes[&job].exclusion == Some(Exclusion::Debounced) && !yields;
         if let Some(of) = self.queue_of(job).filter(|_| !stays_last)
             && let Some(&(_, since)) = of.queue.unique.get(&key).filter(|(last, _)| *last == job.1)
         {

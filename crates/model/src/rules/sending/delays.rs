@@ -208,6 +208,7 @@ impl Model {
             self.append(id, stored, cause);
             return vec![id];
         }
+        let has_last_value = last_value.is_some();
         if stored.message.sequence == Sequence(0) {
             self.emit(Event::WillPublished { namespace, message: stored.message.clone() });
             if self.wills.take(&stored.message.id).is_some_and(|it| it.last_value_at.is_some()) {
@@ -217,6 +218,9 @@ impl Model {
             self.mark_publish(namespace, &stored.message, None, last_value.is_some());
         }
         route.recipients.iter().for_each(|id| self.free_capacity(*id, Load::of(&stored.message)));
+        if route.is_unroutable() && !has_last_value {
+            self.count_unroutable(namespace);
+        }
         self.distribute(&stored, &route, cause);
         self.change_last_value(owner.unwrap_or_default(), &stored.message, last_value);
         self.issue_receipts();

@@ -67,8 +67,6 @@ pub(crate) struct Route {
     pub skipped: Vec<Id>,
     /// The logs that retain it: those of its families from the newest to the oldest, and then that of its topic.
     pub logs: Vec<Id>,
-    /// Whether a recipient is full and has chosen to reject publishes.
-    pub is_overfull: bool,
     /// The subscribers whose policy rejects a publish when they are full.
     pub rejecting: BTreeSet<Id>,
     /// The recipients that pass their copy on to their dead-letter exchange at once.
@@ -77,9 +75,17 @@ pub(crate) struct Route {
     pub excused: usize,
     /// Whether a route that is not suspended has matched.
     pub has_matched: bool,
+    /// The recipients that are full and have chosen to reject publishes.
+    pub overfull: BTreeSet<Id>,
+    /// The skipped ones whose routes are suspended.
+    pub suspended: BTreeSet<Id>,
 }
 
 impl Route {
+    pub fn is_unroutable(&self) -> bool {
+        self.recipients.is_empty() && self.skipped.is_empty() && self.logs.is_empty()
+    }
+
     pub fn skip(&mut self, id: Id) {
         self.recipients.remove(&id);
         self.dead_lettering.remove(&id);
@@ -412,9 +418,8 @@ impl Model {
             }
             Target::Topic(_) | Target::Broadcast => {
                 let route = self.fan_out(namespace, &outgoing.stored.message, load);
-                let is_unheard = route.recipients.is_empty() && route.skipped.is_empty() && route.logs.is_empty();
-                ensure(!(options.mandatory && is_unheard), NoSubscribers)?;
-                ensure(!route.is_overfull, SubscriberFull)?;
+                ensure(!(options.mandatory && route.is_unroutable()), NoSubscribers)?;
+                ensure(route.overfull.is_empty(), SubscriberFull)?;
                 // A delayed publish goes to those who subscribe when it is due.
                 Ok(if outgoing.due.is_some() { Route::default() } else { route })
             }
@@ -425,7 +430,7 @@ impl Model {
     }
 
     /// The route of a publish, or of a broadcast if there is no topic. For `load`, see [`Self::route_to`].
-    pub(super) fn fan_out(
+    pub(in crate::rules) fn fan_out(
         &self,
         namespace: NamespaceId,
         message: &Message,
@@ -464,6 +469,7 @@ impl Model {
             let Some((is_limited, when_full, kind)) = subscribed.into_iter().chain(bound).min() else {
                 if binding.is_some() || !subscriptions.is_empty() {
                     route.skipped.push(id);
+                    route.suspended.insert(id);
                     route.excused += 1;
                 }
                 continue;
@@ -481,7 +487,7 @@ impl Model {
                 route.excused += usize::from(is_limited);
             } else {
                 route.recipients.insert(id);
-                route.is_overfull |= admission == Admission::Full;
+                route.overfull.extend((admission == Admission::Full).then_some(id));
                 route.dead_lettering.extend((admission == Admission::DeadLetter).then_some(id));
             }
         }
@@ -584,6 +590,10 @@ impl Model {
             return SendOutcome::Scheduled(stored.message.due);
         }
         self.mark_publish(namespace, &stored.message, self.entry.origin, options.last_value.is_some());
+        let is_routed = outgoing.is_publish() || matches!(outgoing.to, Target::Exchange(_));
+        if is_routed && route.is_unroutable() && options.last_value.is_none() {
+            self.count_unroutable(namespace);
+        }
         let offset = self.distribute(&stored, route, Arrival::Sent);
         self.change_last_value(outgoing.owner.clone(), &stored.message, options.last_value);
         let inboxes = route.recipients.len() as u32;

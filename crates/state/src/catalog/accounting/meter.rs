@@ -9,6 +9,9 @@ use crate::index::reason::ReleaseReason;
 /// A rate is the average over one to two intervals of this length, in milliseconds.
 const RATE_INTERVAL_MS: u64 = 5000;
 
+/// A message that still fails after this many deliveries is in a loop.
+const LOOPING_DELIVERIES: u32 = 20;
+
 /// The totals at the start of an interval.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Mark {
@@ -91,9 +94,57 @@ pub(crate) struct Observed {
     pub oldest: (u64, Time),
     /// Counts, as received, the messages that a client has sent or that were published to a topic without a log.
     pub sends: Option<Box<Meter>>,
+    /// When a consumer or an operator last ended one of its messages, or it stopped being empty. 0 until that has happened.
+    pub progress_at: Time,
+    /// Allocated by the first failure or loss.
+    pub setbacks: Option<Box<Setbacks>>,
+}
+
+/// The signs that the messages of a destination fail or vanish.
+#[derive(Debug, Default)]
+pub(crate) struct Setbacks {
+    /// Number of failed deliveries since the last ack, and the times of the first and the latest.
+    pub failures: u64,
+    pub first_failure_at: Time,
+    pub last_failure_at: Time,
+    /// The offset of the message that has last failed after very many deliveries, and when that was.
+    pub looping: Option<(u64, Time)>,
+    /// Number of messages that have expired or were dropped since the last ack, and the time of the latest.
+    pub lost: u64,
+    pub last_loss_at: Time,
 }
 
 impl Observed {
+    /// Notes that a consumer or an operator has ended a message.
+    #[inline]
+    pub fn note_progress(&mut self, now: Time) {
+        self.progress_at = now;
+        if let Some(setbacks) = &mut self.setbacks {
+            setbacks.failures = 0;
+            setbacks.lost = 0;
+        }
+    }
+
+    /// Notes that the message at `offset` has come back from a consumer without an ack, after `deliveries` deliveries.
+    pub fn note_failure(&mut self, offset: u64, deliveries: u32, now: Time) {
+        let setbacks = self.setbacks.get_or_insert_default();
+        if setbacks.failures == 0 {
+            setbacks.first_failure_at = now;
+        }
+        setbacks.failures += 1;
+        setbacks.last_failure_at = now;
+        if deliveries >= LOOPING_DELIVERIES {
+            setbacks.looping = Some((offset, now));
+        }
+    }
+
+    /// Notes that `count` messages have expired or were dropped.
+    pub fn note_loss(&mut self, count: u64, now: Time) {
+        let setbacks = self.setbacks.get_or_insert_default();
+        setbacks.lost += count;
+        setbacks.last_loss_at = now;
+    }
+
     /// The recent rate of [`Self::sends`].
     pub fn sends_per_minute(&self, now: Time) -> u64 {
         self.sends.as_ref().map_or(0, |meter| meter.rates(now).received_per_minute)

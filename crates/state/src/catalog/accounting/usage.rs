@@ -37,6 +37,7 @@ impl Catalog {
             queues: names.queue_count(),
             topics: self.topics.count_in(id),
             crosses_topics: namespace.record.crosses_topics,
+            unroutable: namespace.record.unroutable,
             users: namespace.users.len() as u64,
         })
     }

@@ -189,6 +189,14 @@ impl Catalog {
         }
     }
 
+    /// Adds to the unroutable messages of a namespace, unless it is deleted.
+    pub(crate) fn count_unroutable(&mut self, namespace: NamespaceId, messages: u64) {
+        if let Some(stored) = self.access.namespaces.get_mut(&namespace) {
+            stored.record.unroutable = stored.record.unroutable.wrapping_add(messages);
+            self.changes.dirty_keys.insert(DirtyKey::Access(AccessKey::Namespace(namespace)));
+        }
+    }
+
     /// Adds an object from a checkpoint, after the queues and the objects with lower ids. Returns `false` if it is a duplicate,
     /// or refers to an object of another name.
     pub(crate) fn load_routing_object(&mut self, id: Id, object: RoutingObject) -> bool {

@@ -55,7 +55,7 @@ impl Catalog {
     pub(crate) fn refuses_by_length(&self, key: u32, more: (u64, u64)) -> bool {
         let destination = self.destinations.get(key);
         let Some(queue) = destination.queue().filter(|_| destination.may_refuse(more)) else { return false };
-        let allowed = if self.is_halted(destination, queue) { 0 } else { self.allowance(queue).0 };
+        let allowed = if self.halt_of(destination, queue).is_some() { 0 } else { self.allowance(queue).0 };
         let mut credit = 0;
         !self.takers(key).filter_map(|(_, id)| self.consumers.get(id)).any(|consumer| {
             credit += consumer.credit();

@@ -331,7 +331,8 @@ impl Topics {
         matches
     }
 
-    fn search(&self, namespace: NamespaceId, topic: &str) -> Matches {
+    /// Like [`Self::matches`], without the cache.
+    pub fn search(&self, namespace: NamespaceId, topic: &str) -> Matches {
         let mut subscriptions = Vec::new();
         let mut examined = 0;
         let prefixes_visited = self.visit_matches(namespace, topic, &mut |filter, subscribers| {
@@ -345,7 +346,7 @@ impl Topics {
     }
 
     /// Calls `visit` for the topic, if it exists, and for each filter that matches it. Returns the number of prefixes visited.
-    fn visit_matches<'a>(&'a self, namespace: NamespaceId, topic: &str, visit: Visitor<'_, 'a>) -> usize {
+    pub fn visit_matches<'a>(&'a self, namespace: NamespaceId, topic: &str, visit: Visitor<'_, 'a>) -> usize {
         if let Some(existing) = self.id_of(namespace, topic).and_then(|id| self.get(id)) {
             visit(&existing.name, &existing.subscribers);
         }

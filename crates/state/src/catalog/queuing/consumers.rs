@@ -12,11 +12,12 @@ use std::ops::{Bound, Range};
 
 use rangemap::RangeMap;
 use restante_proto::messaging::consumer::ConsumerLabel;
-use restante_proto::queue::LeaseStatus;
-use restante_proto::{Id, Name, RequestId, Time};
+use restante_proto::queue::{LeaseStatus, Tags};
+use restante_proto::{Id, Name, RequestId, Tag, Time};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
+use super::watch::LeaseWatch;
 use crate::catalog::attachment::Attachment;
 use crate::entry::actor::Principal;
 use crate::index::log::LogId;
@@ -41,6 +42,26 @@ pub(crate) struct Lease {
     pub is_cancelled: bool,
     #[serde(default, with = "restante_proto::release::v0_3")]
     pub granted_at: Option<Time>,
+    /// Set if the consumer must stop the jobs, and can no longer extend the leases. `is_cancelled` is then set too, because that
+    /// is what the consumer is told.
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub stop: Option<Stop>,
+    /// The time from which the queue's job timeout counts, if that is not `granted_at`.
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub timed_from: Option<Time>,
+}
+
+/// What happens to a stopped job when its lease ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Stop {
+    /// It is cancelled.
+    Cancel,
+    /// It is ready again.
+    Requeue,
+    /// Its attempt fails, because it has reached the job timeout.
+    Timeout,
+    /// Its attempt fails, because its consumer was disconnected and its queue never starts a job twice.
+    Disconnect,
 }
 
 impl Lease {
@@ -48,10 +69,24 @@ impl Lease {
         if self.is_cancelled { LeaseStatus::Cancelled } else { LeaseStatus::Leased }
     }
 
+    /// What happens to the jobs when the leases end, if their consumer was told to stop them.
+    pub fn pending_stop(self) -> Option<Stop> {
+        self.stop.or(self.is_cancelled.then_some(Stop::Cancel))
+    }
+
+    /// The time from which the queue's job timeout counts.
+    pub fn timed_from(self) -> Option<Time> {
+        self.timed_from.or(self.granted_at)
+    }
+
     /// The offsets of the leases with these tags.
     pub fn offsets(self, tags: &Range<u64>) -> Range<u64> {
         tags.start.wrapping_add(self.shift)..tags.end.wrapping_add(self.shift)
     }
+}
+
+pub(crate) fn tags_of(range: &Range<u64>) -> Tags {
+    Tags { first: Tag(range.start), last: Tag(range.end - 1) }
 }
 
 /// When a consumer ends.
@@ -70,7 +105,7 @@ impl Life {
     pub const ENDING: Self = Self::Lost { until: Time(0), since: Time(0), max_ms: 0 };
 }
 
-/// What a consumer has in addition if it is bound to an AMQP connection. Its leases then have no deadline.
+/// What a consumer has in addition if it is bound to an AMQP connection. Its leases then have no deadline, unless they are stopped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BoundTo {
     pub connection: Id,
@@ -121,6 +156,11 @@ pub(crate) struct QueueConsumer {
     pub build: Option<u64>,
     #[serde(default, with = "restante_proto::release::v0_3")]
     pub bound: Option<BoundTo>,
+    /// Whether an operator has disconnected it. It cannot resume, and ends with its last lease.
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub is_disconnected: bool,
+    #[serde(skip)]
+    pub watch: LeaseWatch,
 }
 
 impl QueueConsumer {
@@ -147,7 +187,7 @@ impl QueueConsumer {
 
     /// Whether it counts as a consumer of its queue: it does not poll, and is neither cancelled nor ended. A lost one counts.
     pub fn is_subscribed(&self) -> bool {
-        self.attachment.is_pushed && !self.has_ended() && self.bound.is_none_or(|bound| !bound.is_cancelled)
+        self.attachment.is_pushed && !self.has_ended() && !self.is_disconnected && self.bound.is_none_or(|bound| !bound.is_cancelled)
     }
 
     /// How long it has held leases without settling one. A bound consumer with credit does not count as stalled, because
@@ -170,14 +210,27 @@ impl QueueConsumer {
         matches!(self.life, Life::Ended { .. })
     }
 
-    /// See [`Lease::is_cancelled`].
-    pub fn is_cancelled(&self, tag: u64) -> bool {
-        self.leases.get(&tag).is_some_and(|lease| lease.is_cancelled)
+    /// See [`Lease::pending_stop`].
+    pub fn pending_stop(&self, tag: u64) -> Option<Stop> {
+        self.leases.get(&tag)?.pending_stop()
+    }
+
+    /// The running leases whose jobs the application has been given.
+    pub fn started_leases(&self) -> impl Iterator<Item = (Range<u64>, Lease)> {
+        self.leases_in(0..self.started.saturating_add(1))
+    }
+
+    /// Brings [`Self::watch`] up to date after a change to the leases.
+    pub fn watch_leases(&mut self, now: Time) {
+        let leases = &self.leases;
+        self.watch.reports.retain(|tag, _| leases.contains_key(tag));
+        let oldest = self.started_leases().flat_map(|(tags, _)| tags).find(|tag| !self.watch.reports.contains_key(tag));
+        self.watch.set_oldest(oldest, now);
     }
 
     /// Adds or replaces leases.
     pub fn set_lease(&mut self, tags: Range<u64>, lease: Lease) {
-        if self.bound.is_some() {
+        if self.bound.is_some() && lease.stop.is_none() {
             return self.leases.insert(tags, Lease { deadline: Time(u64::MAX), ..lease });
         }
         self.check_at = Some(self.check_at.map_or(lease.deadline, |at| at.min(lease.deadline)));

@@ -8,15 +8,17 @@ use std::io;
 use restante_proto::job::{JobInfo, JobState};
 use restante_proto::{ErrorCode, Id, MessageId};
 
+use super::consumers::Stop;
 use crate::catalog::destination::Destination;
 use crate::catalog::objects::Catalog;
 use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
 use crate::index::Index;
 use crate::index::annotations::Late;
+use crate::index::cancelled::CancelledJob;
 use crate::index::deadline::Deadline;
 use crate::index::delays::topic_schedule;
-use crate::index::log::{Located, Span};
+use crate::index::log::Located;
 use crate::index::results::{EndedJob, EndedJobs, ended_key};
 use crate::index::store::inconsistent;
 
@@ -37,6 +39,8 @@ pub(crate) enum Place {
     Scheduled(Located),
     /// In the log of the queue at this key.
     DeadLetter(u32, Located),
+    /// Among the cancelled jobs that its queue keeps for a retry.
+    Cancelled(Box<CancelledJob>),
     Ended(EndedJob),
 }
 
@@ -54,12 +58,25 @@ impl FoundJob {
         Some(Self { info, place: Place::Ended(job.clone()) })
     }
 
+    /// A cancelled job that its queue keeps.
+    pub fn cancelled(job: Box<CancelledJob>) -> Self {
+        let history = job.annotation.history.as_deref();
+        let info = JobInfo {
+            attempts: history.map_or(0, |history| history.attempts),
+            error: history.and_then(|history| history.last_error.clone()),
+            ended_at: Some(job.at.1),
+            ..JobInfo::new(job.span.first_message(), JobState::Cancelled)
+        };
+        Self { info, place: Place::Cancelled(job) }
+    }
+
     /// Who sent it, if that is known.
     pub fn sender(&self, index: &Index) -> io::Result<Option<Principal>> {
         match &self.place {
             Place::Queued(it) | Place::Scheduled(it) | Place::DeadLetter(_, it) => {
                 Ok(index.run_of(it)?.origin.map(|origin| origin.sender))
             }
+            Place::Cancelled(job) => Ok(index.runs.get(job.span.run)?.origin.map(|origin| origin.sender)),
             Place::Ended(job) => Ok(job.sender),
         }
     }
@@ -120,6 +137,9 @@ impl Catalog {
         if let Some(job) = self.scheduled_job(index, queue, id)? {
             return Ok(Some(job));
         }
+        if let Some(job) = index.jobs.cancelled_job(queue.log_id(), id)? {
+            return Ok(Some(FoundJob::cancelled(job)));
+        }
         self.dead_letter(index, queue, id)?.map_or_else(|| recorded_job(index, queue, id), |job| Ok(Some(job)))
     }
 
@@ -156,12 +176,12 @@ impl Catalog {
         id: MessageId,
     ) -> io::Result<Option<FoundJob>> {
         let row = [queue.log_id().0, id.0];
-        let Some(due) = index.due.get(row)? else { return Ok(None) };
-        let info = match index.is_waiting(row)? {
+        let (Some(due), Some(delayed)) = (index.due.get(row)?, index.scheduled_copy(row)?) else { return Ok(None) };
+        let info = match delayed.is_waiting {
             true => JobInfo::new(id, JobState::Waiting),
             false => JobInfo { due: Some(due.0.to_utc(self.stamp())), ..JobInfo::new(id, JobState::Delayed) },
         };
-        Ok(Some(FoundJob { info, place: Place::Scheduled(Located::new(0, Span::single(id))) }))
+        Ok(Some(FoundJob { info, place: Place::Scheduled(Located::new(0, delayed.span)) }))
     }
 
     /// Describes one message in the log of `queue`.
@@ -171,7 +191,7 @@ impl Catalog {
         let annotation = queue.annotation(index, offset)?.unwrap_or_default().into_owned();
         let holder = self.holder_of(queue, offset);
         let state = match (holder, annotation.retry_at) {
-            (Some((id, tag)), _) if self.consumers.get(id).is_some_and(|it| it.is_cancelled(tag)) => {
+            (Some((id, tag)), _) if self.consumers.get(id).is_some_and(|it| it.pending_stop(tag) == Some(Stop::Cancel)) => {
                 JobState::Cancelled
             }
             (Some(_), _) => JobState::InFlight,

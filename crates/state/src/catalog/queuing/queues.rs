@@ -4,6 +4,7 @@ use std::io;
 
 use restante_proto::limits::usage::Resource;
 use restante_proto::limits::{DESTINATION_COST_BYTES, IN_FLIGHT_MAX, QUEUES_MAX};
+use restante_proto::monitoring::explanation::Cause;
 use restante_proto::queue::{
     LeaseStatus, QueueSetting, QueueSettings, RetryPolicy, RetrySetting, default_dead_letter_queue,
 };
@@ -33,25 +34,38 @@ impl Catalog {
         queue.filter(|_| !consumer.has_ended()).map_or(0, |queue| consumer.lease_ms.unwrap_or(queue.settings.lease_ms))
     }
 
+    /// The job timeout that applies to a consumer, in milliseconds.
+    ///
+    /// None applies to AMQP. Its consumers cannot be told to stop a job, and do not say whether a message runs, waits in their buffer
+    /// or is held for a countdown. A timeout would only make them run jobs twice.
+    pub(crate) fn job_timeout_ms(&self, consumer: &QueueConsumer) -> Option<u64> {
+        let key = self.owner_of(consumer.queue).filter(|_| consumer.bound.is_none())?;
+        self.destinations.get(key).queue()?.settings.job_timeout_ms
+    }
+
     /// Ends a consumer's link, and says how the consumer goes on.
     pub(crate) fn unlink(&self, taken: &mut Taken, life: Life, emit: EffectSink<'_>) {
         disconnect(&mut taken.consumer.attachment, self.id_base.apply(taken.id), Epoch(0), emit);
         taken.consumer.life = life;
     }
 
-    /// Whether a pause or unfinished work keeps a queue from leasing.
-    pub(in crate::catalog) fn is_halted(&self, destination: &Destination, queue: &Queue) -> bool {
-        let is_paused = queue.settings.paused || queue.jobs.paused_until > self.time || self.paused_at.is_some();
-        is_paused
-            || destination.details().purge.is_some()
-            || matches!(queue.jobs.regrouping, Some(Regrouping::Block(..)))
+    /// The pause or the unfinished work that keeps a queue from leasing, if there is one.
+    pub(crate) fn halt_of(&self, destination: &Destination, queue: &Queue) -> Option<Cause> {
+        let is_regrouping = matches!(queue.jobs.regrouping, Some(Regrouping::Block(..)));
+        if self.paused_at.is_some() {
+            Some(Cause::ClusterPaused)
+        } else if queue.settings.paused || queue.jobs.paused_until > self.time {
+            Some(Cause::QueuePaused)
+        } else {
+            (destination.details().purge.is_some() || is_regrouping).then_some(Cause::Updating)
+        }
     }
 
     /// Number of messages that a queue may lease now.
     pub(crate) fn leasable(&self, key: u32) -> io::Result<u64> {
         let destination = self.destinations.get(key);
         let queue = self.queue(key)?;
-        if self.is_halted(destination, queue) {
+        if self.halt_of(destination, queue).is_some() {
             return Ok(0);
         }
         Ok(destination.ready().min(self.allowance(queue).0))

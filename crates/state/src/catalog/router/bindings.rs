@@ -7,6 +7,7 @@ use std::cell::OnceCell;
 use restante_proto::limits::{FANOUT_MAX, OBJECT_COST_BYTES, ROUTE_UNITS_MAX};
 use restante_proto::messaging::sharing::WhenFull;
 use restante_proto::routing::arguments::HeaderMatch;
+use restante_proto::routing::dry_run::DryRunStatus;
 use restante_proto::routing::{
     Arguments, BindingTarget, ExchangeKind, RouteKind, TOPIC_EXCHANGE, Value, WHEN_FULL, headers,
 };
@@ -16,6 +17,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::permissions::{Owners, may_bind, may_use_alternate, policy};
 use super::targets::{Found, Target};
+use super::targets::Traced;
 use crate::catalog::amqp::exchanges::{Exchange, StoredBinding, StoredExchange, binding_bytes};
 use crate::catalog::objects::Catalog;
 use crate::entry::actor::Principal;
@@ -54,26 +56,38 @@ pub(super) struct Message<'a> {
     pub head: &'a [u8],
     /// `None` if the sender is not recorded.
     pub sender: Option<Principal>,
+    /// Whether to record [`Found::trace`].
+    pub is_traced: bool,
 }
 
-/// Whether the header `table` of a message matches the arguments of a binding. A void argument matches any value.
-fn matches_headers(stored: &StoredBinding, table: &Arguments) -> bool {
-    let arguments = &stored.binding.arguments;
-    let Ok(mode) = HeaderMatch::of(arguments) else { return false };
+/// The arguments of a binding that are compared with headers.
+pub(super) fn compared_arguments(stored: &StoredBinding, mode: HeaderMatch) -> impl Iterator<Item = (&String, &Value)> {
     let includes_x = matches!(mode, HeaderMatch::AllWithX | HeaderMatch::AnyWithX);
     let is_setting = |name: &str| name == "x-match" || (name == WHEN_FULL && stored.may_skip);
-    let mut compared =
-        arguments.iter().filter(|(name, _)| !is_setting(name) && (includes_x || !name.starts_with("x-")));
-    let is_met =
-        |(name, wanted): (&String, &Value)| table.get(name).is_some_and(|it| *wanted == Value::Void || it == wanted);
+    stored
+        .binding
+        .arguments
+        .iter()
+        .filter(move |(name, _)| !is_setting(name) && (includes_x || !name.starts_with("x-")))
+}
+
+/// Whether the header `table` of a message matches one argument. A void argument matches any value.
+pub(super) fn has_header(table: &Arguments, (name, wanted): (&String, &Value)) -> bool {
+    table.get(name).is_some_and(|it| *wanted == Value::Void || it == wanted)
+}
+
+/// Whether the header `table` of a message matches the arguments of a binding.
+pub(super) fn matches_headers(stored: &StoredBinding, table: &Arguments) -> bool {
+    let Ok(mode) = HeaderMatch::of(&stored.binding.arguments) else { return false };
+    let mut compared = compared_arguments(stored, mode);
     match mode {
-        HeaderMatch::All | HeaderMatch::AllWithX => compared.all(is_met),
-        HeaderMatch::Any | HeaderMatch::AnyWithX => compared.any(is_met),
+        HeaderMatch::All | HeaderMatch::AllWithX => compared.all(|argument| has_header(table, argument)),
+        HeaderMatch::Any | HeaderMatch::AnyWithX => compared.any(|argument| has_header(table, argument)),
     }
 }
 
 /// Whether a key matches the pattern of one binding. The answer is `false` if `work` does not suffice.
-fn matches_pattern(pattern: &str, key: &str, work: &mut WorkBudget) -> bool {
+pub(super) fn matches_pattern(pattern: &str, key: &str, work: &mut WorkBudget) -> bool {
     let [pattern, key] = [pattern, key].map(|text| Vec::from_iter(text.split('.').filter(|_| !text.is_empty())));
     work.spend((pattern.len() + key.len()) as u64 / 8);
     // The positions in the pattern and in the key, and those to return to if the last `#` must take one more word.
@@ -117,6 +131,7 @@ struct Search<'a> {
     work: WorkBudget,
     /// Set if the bindings are examined one by one, so that the costly ones of one user do not stop those of the others.
     shares: Option<Shares>,
+    trace: Vec<Traced>,
 }
 
 impl<'a> Search<'a> {
@@ -167,10 +182,12 @@ impl<'a> Search<'a> {
         let catalog = self.catalog;
         let Some(alternate) = &stored.declaration.alternate else { return };
         let isolates = catalog.rules().isolates_targets();
+        self.trace_alternate(stored, alternate, false);
         for grants in Owners::of_alternate(stored).grants(catalog) {
             self.work.spend(1 + grants.check_units(alternate) / 8);
             let manages = || !isolates || grants.allows(Action::Manage, Kind::Exchange, &stored.name);
             let Some(step) = policy(may_use_alternate(&grants, stored), manages, path) else { continue };
+            self.trace_alternate(stored, alternate, true);
             if alternate.is_empty() {
                 self.visit_default(Some(&grants), step);
                 continue;
@@ -181,6 +198,19 @@ impl<'a> Search<'a> {
                 return;
             }
         }
+    }
+
+    fn trace_alternate(&mut self, stored: &StoredExchange, alternate: &str, is_permitted: bool) {
+        if !self.message.is_traced {
+            return;
+        }
+        let exists = alternate.is_empty() || self.catalog.exchanges.find(stored.namespace, alternate).is_some();
+        let status = match (is_permitted, exists) {
+            (false, _) => DryRunStatus::Suspended,
+            (true, false) => DryRunStatus::NoSuchExchange,
+            (true, true) => DryRunStatus::Followed,
+        };
+        self.trace.push(Traced::Alternate { of: stored.name.clone(), to: alternate.into(), status });
     }
 
     /// Adds the queues that the keys name, as far as the `owner` of the route may send to them.
@@ -278,7 +308,12 @@ impl<'a> Search<'a> {
     fn take(&mut self, stored: &StoredBinding, path: WhenFull, is_from_topic: bool) {
         let catalog = self.catalog;
         let queue = || catalog.owner_of(LogId(stored.target.0)).filter(|key| !catalog.is_abandoned(*key));
-        match (self.step(stored, path, is_from_topic), &stored.binding.target) {
+        let step = self.step(stored, path, is_from_topic);
+        if self.message.is_traced && (matches!(stored.binding.target, BindingTarget::Exchange(_)) || queue().is_some())
+        {
+            self.trace.push(Traced::Binding { binding: stored.binding.clone(), status: step.status() });
+        }
+        match (step, &stored.binding.target) {
             (Step::Taken { policy, .. }, BindingTarget::Queue(_)) => {
                 self.queues.extend(queue().map(|key| (key, policy)))
             }
@@ -347,6 +382,16 @@ enum Step {
     Unreadable,
 }
 
+impl Step {
+    fn status(&self) -> DryRunStatus {
+        match self {
+            Self::Taken { .. } => DryRunStatus::Followed,
+            Self::Suspended => DryRunStatus::Suspended,
+            Self::Unreadable => DryRunStatus::Unreadable,
+        }
+    }
+}
+
 /// Routes a message through `exchange`, or returns `None` if that does not exist. The empty name is the default exchange.
 ///
 /// Also returns the policy of the path on which another exchange has passed the message to its topic, if one has.
@@ -376,13 +421,14 @@ fn search(
         queues: Vec::new(),
         suspended: Vec::new(),
         crossing: None,
+        trace: Vec::new(),
         work: WorkBudget::of(ROUTE_UNITS_MAX),
     };
     match exchange {
         "" => search.visit_default(None, WhenFull::Reject),
         name => search.start_at(catalog.exchanges.find(message.namespace, name)?),
     }
-    let Search { queues, mut suspended, work, table, crossing, shares, .. } = search;
+    let Search { queues, mut suspended, work, table, crossing, shares, trace, .. } = search;
     if !catalog.rules().isolates_targets() {
         suspended.clear();
     }
@@ -398,6 +444,7 @@ fn search(
         omitted,
         units: work.spent(),
         reads_headers: table.get().is_some(),
+        trace,
         ..Found::default()
     };
     Some((found, crossing))

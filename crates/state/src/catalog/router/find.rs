@@ -24,7 +24,7 @@ pub(crate) struct Routed<'a> {
     pub is_at_most_once: bool,
 }
 
-fn crosses(catalog: &Catalog, namespace: NamespaceId) -> bool {
+pub(crate) fn crosses(catalog: &Catalog, namespace: NamespaceId) -> bool {
     catalog.access.namespaces.get(&namespace).is_some_and(|it| it.record.crosses_topics)
 }
 
@@ -48,16 +48,25 @@ pub(crate) fn matches_binding(catalog: &Catalog, namespace: NamespaceId, topic: 
 
 /// The targets of a publish to `topic`, or of a broadcast for `None`.
 pub(crate) fn for_topic(catalog: &mut Catalog, topic: Option<&str>, routed: Routed<'_>) -> Found {
-    let Routed { namespace, sender, head, is_at_most_once } = routed;
-    let mut found = subscriptions::find(catalog, namespace, topic, sender, is_at_most_once);
-    if let Some(topic) = topic.filter(|topic| crosses_to_bindings(catalog, namespace, topic)) {
-        let message = Message { namespace, entry: Entry::FromTopic, keys: &[topic], head, sender: Some(sender) };
-        if let Some((bound, _)) = bindings::find(catalog, TOPIC_EXCHANGE, message) {
-            found.reads_headers = bound.reads_headers;
-            add_crossed(catalog, &mut found, bound);
-        }
+    let mut found = subscriptions::find(catalog, routed.namespace, topic, routed.sender, routed.is_at_most_once);
+    if let Some(topic) = topic {
+        add_bound(catalog, &mut found, topic, routed, false);
     }
     found
+}
+
+/// Adds the queues that a publish to `topic` reaches through `amq.topic`.
+#[inline]
+pub(super) fn add_bound(catalog: &Catalog, found: &mut Found, topic: &str, routed: Routed<'_>, is_traced: bool) {
+    let Routed { namespace, sender, head, .. } = routed;
+    if !crosses_to_bindings(catalog, namespace, topic) {
+        return;
+    }
+    let message = Message { namespace, entry: Entry::FromTopic, keys: &[topic], head, sender: Some(sender), is_traced };
+    if let Some((bound, _)) = bindings::find(catalog, TOPIC_EXCHANGE, message) {
+        found.reads_headers = bound.reads_headers;
+        add_crossed(catalog, found, bound);
+    }
 }
 
 /// The targets of a publish by `acting` to an exchange. The empty name is the default exchange.
@@ -67,14 +76,39 @@ pub(crate) fn for_exchange(
     acting: &Acting,
     routed: Routed<'_>,
 ) -> Result<Found, SendRejection> {
-    let Routed { namespace, sender, head, is_at_most_once } = routed;
+    let (mut found, crossing) = through_bindings(catalog, exchange, acting, routed, false)?;
+    if let Some(Crossing { topic, path }) = crossing {
+        let subscribed =
+            subscriptions::find(catalog, routed.namespace, Some(topic), routed.sender, routed.is_at_most_once);
+        add_subscribed(catalog, &mut found, subscribed, path);
+    }
+    Ok(found)
+}
+
+/// How a publish to an exchange reaches the topic that its routing key names.
+pub(super) struct Crossing<'a> {
+    pub topic: &'a str,
+    /// The policy of the path to `amq.topic`.
+    pub path: WhenFull,
+}
+
+/// The queues that a publish by `acting` reaches through the bindings of an exchange, and whether it crosses to its topic.
+pub(super) fn through_bindings<'a>(
+    catalog: &Catalog,
+    exchange: &str,
+    acting: &Acting,
+    routed: Routed<'a>,
+    is_traced: bool,
+) -> Result<(Found, Option<Crossing<'a>>), SendRejection> {
+    let Routed { namespace, sender, head, .. } = routed;
     if catalog.exchanges.find(namespace, exchange).and_then(|it| it.stored).is_some_and(|it| it.declaration.internal) {
         return Err(SendRejection::InternalExchange);
     }
     let keys = Vec::from_iter(Envelope::of(head).keys());
     let topic = keys.first().copied().unwrap_or_default();
     let may_cross = !exchange.is_empty() && crosses(catalog, namespace) && can_cross(topic);
-    let message = Message { namespace, entry: Entry::Published { may_cross }, keys: &keys, head, sender: Some(sender) };
+    let entry = Entry::Published { may_cross };
+    let message = Message { namespace, entry, keys: &keys, head, sender: Some(sender), is_traced };
     let (mut found, mut crossing) = bindings::find(catalog, exchange, message).ok_or(SendRejection::NoSuchExchange)?;
     if may_cross && (exchange == TOPIC_EXCHANGE || crossing.is_some()) {
         let path = crossing.filter(|_| exchange != TOPIC_EXCHANGE).unwrap_or(WhenFull::Reject);
@@ -82,16 +116,18 @@ pub(crate) fn for_exchange(
         found.units += grants.check_units(topic);
         crossing = grants.allows(Action::Publish, Kind::Topic, topic).then_some(path);
     }
-    if let Some(path) = crossing.filter(|_| !found.is_incomplete) {
-        let mut subscribed = subscriptions::find(catalog, namespace, Some(topic), sender, is_at_most_once);
-        for policy in subscribed.targets.iter_mut().filter_map(|target| target.policy.as_mut()) {
-            policy.when_full = policy.when_full.max(path);
-        }
-        found.has_crossed = true;
-        found.logs = std::mem::take(&mut subscribed.logs);
-        add_crossed(catalog, &mut found, subscribed);
+    let crossing = crossing.filter(|_| !found.is_incomplete).map(|path| Crossing { topic, path });
+    Ok((found, crossing))
+}
+
+/// Adds the subscribers and the logs of the topic to which a message has crossed on a path with this policy.
+pub(super) fn add_subscribed(catalog: &Catalog, found: &mut Found, mut subscribed: Found, path: WhenFull) {
+    for policy in subscribed.targets.iter_mut().filter_map(|target| target.policy.as_mut()) {
+        policy.when_full = policy.when_full.max(path);
     }
-    Ok(found)
+    found.has_crossed = true;
+    found.logs = std::mem::take(&mut subscribed.logs);
+    add_crossed(catalog, found, subscribed);
 }
 
 /// Adds the targets from the other side of the crossing. What exceeds the limits on fan-out is omitted, because the routes there must
@@ -101,6 +137,7 @@ fn add_crossed(catalog: &Catalog, found: &mut Found, mut crossed: Found) {
     crossed.targets.truncate(FANOUT_MAX.saturating_sub(found.targets.len()));
     found.omitted += (matched - crossed.targets.len()).max(crossed.is_incomplete.into()) + crossed.omitted;
     found.units += crossed.units;
+    found.trace.append(&mut crossed.trace);
     if !crossed.targets.is_empty() {
         found.targets.append(&mut crossed.targets);
         bindings::merge(catalog, &mut found.targets);
@@ -117,7 +154,7 @@ pub(crate) fn for_dead_letter(
     let copy_keys = Envelope::of(head).copy_keys.into_iter().filter(|_| route.has_copies);
     let keys = Vec::from_iter([route.routing_key.as_str()].into_iter().chain(copy_keys));
     let find = |keys| {
-        let message = Message { namespace, entry: Entry::DeadLettered, keys, head, sender };
+        let message = Message { namespace, entry: Entry::DeadLettered, keys, head, sender, is_traced: false };
         bindings::find(catalog, &route.exchange, message).map(|(found, _)| found)
     };
     let found = find(&keys)?;

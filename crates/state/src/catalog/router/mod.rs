@@ -17,7 +17,10 @@ mod find;
 pub(crate) mod permissions;
 mod subscriptions;
 mod targets;
+pub(crate) mod trace;
 
-pub(crate) use self::find::{Routed, crosses_to_bindings, for_dead_letter, for_exchange, for_topic, matches_binding};
+pub(crate) use self::find::{
+    Routed, crosses, crosses_to_bindings, for_dead_letter, for_exchange, for_topic, matches_binding,
+};
 pub(crate) use self::subscriptions::PublishChecks;
-pub(crate) use self::targets::{Found, Load, Route, Target, Verdict};
+pub(crate) use self::targets::{Traced, Found, Load, Route, Target, Verdict};

@@ -1,16 +1,21 @@
 //! Matches a topic against subscriptions.
 
+use std::sync::Arc;
+
 use restante_proto::NamespaceId;
 use restante_proto::limits::{FANOUT_MAX, FANOUT_PER_USER_MAX};
+use restante_proto::messaging::session::is_hidden;
 use restante_proto::messaging::sharing::WhenFull;
 use restante_proto::routing::RouteKind;
+use restante_proto::routing::dry_run::DryRunStatus;
 use restante_proto::security::permission::{Action, Delivery, DeliveryClass, Grants, Kind, TopicRights};
 use rustc_hash::FxHashMap;
 
 use super::permissions::policy;
 use super::targets::{Found, Target};
+use super::targets::Traced;
 use crate::catalog::destination::{Destination, Role};
-use crate::catalog::messaging::topics::{Policy, Subscribed};
+use crate::catalog::messaging::topics::{Feed, Matches, Policy, Subscribed};
 use crate::catalog::objects::Catalog;
 use crate::entry::actor::Principal;
 use crate::index::log::LogId;
@@ -136,7 +141,55 @@ pub(super) fn find(
     sender: Principal,
     is_at_most_once: bool,
 ) -> Found {
-    let matches = topic.map(|topic| (topic, catalog.topics.matches(namespace, topic)));
+    let matches = topic.map(|topic| catalog.topics.matches(namespace, topic));
+    let (found, has_offline) = select(catalog, namespace, topic.zip(matches.as_deref()), sender, is_at_most_once);
+    if has_offline {
+        catalog.measure();
+    }
+    found
+}
+
+/// Like [`find`], but it uses no cache, and records [`Found::trace`]. The accounts must be measured.
+pub(super) fn trace(
+    catalog: &Catalog,
+    namespace: NamespaceId,
+    topic: &str,
+    sender: Principal,
+    is_at_most_once: bool,
+) -> Found {
+    let matches = catalog.topics.search(namespace, topic);
+    let (mut found, _) = select(catalog, namespace, Some((topic, &matches)), sender, is_at_most_once);
+    let mut checks = PublishChecks::new(catalog, topic);
+    catalog.topics.visit_matches(namespace, topic, &mut |filter, subscribers| {
+        let filter = Arc::<str>::from(filter);
+        let live = subscribers.iter().filter(|(id, (_, it))| !catalog.topics.has_ended(**id, &filter, it));
+        for (_, (key, subscribed)) in live {
+            let status = match checks.policy(subscribed, *key) {
+                _ if subscribed.feed != Feed::Always && is_hidden(topic, &filter) => DryRunStatus::SystemTopic,
+                None if catalog.session(*key).is_some() => DryRunStatus::Unreadable,
+                None => DryRunStatus::Suspended,
+                Some(when_full) => match catalog.feed_policy(*key, subscribed.feed, when_full, is_at_most_once) {
+                    Some(_) => DryRunStatus::Followed,
+                    None => DryRunStatus::Offline,
+                },
+            };
+            let subscriber = catalog.destinations.get(*key).log_id();
+            found.trace.push(Traced::Subscription { filter: filter.clone(), subscriber, status });
+        }
+    });
+    found.units += matches.units + checks.units;
+    found
+}
+
+/// The targets among the subscriptions that match a topic, and whether any of them is offline.
+#[inline]
+fn select(
+    catalog: &Catalog,
+    namespace: NamespaceId,
+    matches: Option<(&str, &Matches)>,
+    sender: Principal,
+    is_at_most_once: bool,
+) -> (Found, bool) {
     let (mut subscribers, lookups, units) = match matches {
         Some((topic, matches)) => {
             let mut checks = PublishChecks::new(catalog, topic);
@@ -155,9 +208,7 @@ pub(super) fn find(
             (clients, lookups, lookups as u64 / 2)
         }
     };
-    if subscribers.iter().any(|(_, policy)| policy.is_some_and(|it| it.is_offline)) {
-        catalog.measure();
-    }
+    let has_offline = subscribers.iter().any(|(_, policy)| policy.is_some_and(|it| it.is_offline));
     let matched = subscribers.len();
     if matched > FANOUT_MAX {
         // One user's subscribers must not get the messages of the others rejected.
@@ -173,12 +224,13 @@ pub(super) fn find(
     }
     let omitted = matched - subscribers.len();
     let targets = subscribers.into_iter().map(|(key, policy)| Target { key, kind: RouteKind::Subscription, policy });
-    Found {
+    let found = Found {
         targets: targets.collect(),
-        logs: topic.map_or_else(Vec::new, |name| catalog.destinations.logs_of_topic(namespace, name)),
+        logs: matches.map_or_else(Vec::new, |(name, _)| catalog.destinations.logs_of_topic(namespace, name)),
         omitted,
         lookups,
         units,
         ..Found::default()
-    }
+    };
+    (found, has_offline)
 }

@@ -1,14 +1,30 @@
 //! The targets that routes have matched, and what happens at one that is full.
 
+use std::sync::Arc;
+
+use restante_proto::Name;
+use restante_proto::routing::Binding;
+use restante_proto::routing::dry_run::DryRunStatus;
+use restante_proto::limits::usage::{LimitScope, ShareExceeded};
 use restante_proto::messaging::sharing::WhenFull;
 use restante_proto::routing::RouteKind;
 use restante_proto::routing::headers;
 use rustc_hash::FxHashSet;
 
+use crate::catalog::accounting::shares::Budget;
 use crate::catalog::amqp::lengths::Admission;
 use crate::catalog::destination::counted_bytes;
 use crate::catalog::messaging::topics::Policy;
 use crate::catalog::objects::Catalog;
+use crate::index::log::LogId;
+use crate::entry::actor::Principal;
+
+/// A route that has matched. It may be recorded several times, for example once for each owner, and the least status then applies.
+pub(crate) enum Traced {
+    Subscription { filter: Arc<str>, subscriber: LogId, status: DryRunStatus },
+    Binding { binding: Arc<Binding>, status: DryRunStatus },
+    Alternate { of: Name, to: Box<str>, status: DryRunStatus },
+}
 
 /// An inbox or a queue that a route leads to.
 #[derive(Debug, Clone, Copy)]
@@ -123,6 +139,8 @@ pub(crate) struct Found {
     pub units: u64,
     /// The same work as 0.2 counts it.
     pub lookups: usize,
+    /// The routes that have matched. Only a dry run records them.
+    pub trace: Vec<Traced>,
 }
 
 impl Found {
@@ -195,6 +213,37 @@ impl Route {
     pub fn skip(&mut self, key: u32) {
         self.dead_lettering.retain(|other| *other != key);
         self.skipped.push(key);
+    }
+
+    /// Claims `cost` bytes of storage for each copy, in a command of `caller`. With `may_skip`, a recipient whose owner has used its
+    /// share is skipped, unless it rejects publishes.
+    pub fn claim(
+        &mut self,
+        catalog: &Catalog,
+        budget: &mut Budget,
+        caller: Principal,
+        cost: u64,
+        may_skip: bool,
+    ) -> Result<(), ShareExceeded> {
+        self.logs.iter().try_for_each(|key| budget.claim_in(catalog, caller, *key, cost))?;
+        for key in std::mem::take(&mut self.recipients) {
+            match budget.claim_in(catalog, caller, key, cost) {
+                Ok(()) => self.recipients.push(key),
+                Err(ShareExceeded { scope: LimitScope::User | LimitScope::Owner, .. })
+                    if may_skip && !self.rejecting.contains(&key) =>
+                {
+                    self.skip(key)
+                }
+                Err(exceeded) => return Err(exceeded),
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether no destination stores the message, or counts it as skipped.
+    #[inline]
+    pub fn is_unroutable(&self) -> bool {
+        self.recipients.is_empty() && self.logs.is_empty() && self.missed() == 0
     }
 
     /// Number of subscribers that get no copy.

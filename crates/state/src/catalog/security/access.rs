@@ -60,6 +60,9 @@ pub(crate) struct NamespaceRecord {
     /// See [`NamespaceInfo::crosses_topics`](restante_proto::security::access::NamespaceInfo::crosses_topics).
     #[serde(default, with = "restante_proto::release::v0_4")]
     pub crosses_topics: bool,
+    /// See [`NamespaceInfo::unroutable`](restante_proto::security::access::NamespaceInfo::unroutable).
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub unroutable: u64,
 }
 
 #[derive(Debug)]
@@ -160,6 +163,7 @@ impl Default for Access {
                 deleted_users: Tombstones::default(),
                 traffic: BTreeMap::new(),
                 crosses_topics: false,
+                unroutable: 0,
             },
         );
         access

@@ -350,7 +350,7 @@ impl Catalog {
         let crosses_topics = self.rules().crosses_topics();
         self.access.insert_namespace(
             NamespaceId(id),
-            NamespaceRecord { name, quotas, deleted_users, traffic: Default::default(), crosses_topics },
+            NamespaceRecord { name, quotas, deleted_users, traffic: Default::default(), crosses_topics, unroutable: 0 },
         );
         Ok(AccessKey::Namespace(NamespaceId(id)))
     }

@@ -111,6 +111,7 @@ kinds! {
     Head = [59], V0_3, id_bytes(8);
     ParkedLetter = [60], V0_4, id_bytes(24);
     InLine = [61], V0_4, id_bytes(32);
+    CancelledRow = [62], V0_4, id_bytes(24);
     Contents = [CONTENT_KIND], V0_2, id_bytes(8);
 }
 

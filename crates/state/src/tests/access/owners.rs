@@ -1,6 +1,7 @@
 //! Objects that act for their owners, shares of the limits, and deletion by account.
 
 use restante_proto::job::schedule::{Schedule, Timing};
+use restante_proto::job::search::{JobAction, JobChange};
 use restante_proto::limits::usage::{AccountUsage, AccountUser, Resource, UsageAnswer, UsageQuery, share};
 use restante_proto::limits::{ANONYMOUS_PRODUCERS_MAX, FANOUT_MAX, FANOUT_PER_USER_MAX, RESERVED_SESSIONS, TOPICS_MAX};
 use restante_proto::messaging::consumer::ConsumerSource;
@@ -155,6 +156,26 @@ fn delayed_message_waits_while_its_sender_lacks_the_permission() {
         fixture.pass(10);
         assert_eq!((fixture.pending(inbox).len(), fixture.account(&ann).suspended_messages), (pending, suspended));
     }
+}
+
+#[test]
+fn cancelled_delayed_job_still_needs_its_senders_permission_after_a_retry() {
+    let mut fixture = Fixture::default();
+    fixture.state.catalog.feature_level = restante_proto::FeatureLevel::V0_4;
+    let ann = fixture.stored_user("ann", &["send queue:jobs"]);
+    let admin = server(DEFAULT);
+    fixture.operate_as(&admin, Operation::CreateQueue { queue: name("jobs"), settings: Vec::new() }).unwrap();
+    let producer = fixture.open_as(&ann);
+    fixture.send_as(&ann, producer, Target::Queue("jobs"), delayed());
+    let jobs = vec![Id::at(fixture.state.catalog.applied, 0)];
+    for action in [JobAction::Cancel, JobAction::Retry] {
+        let change = JobChange { queue: name("jobs"), action, jobs: jobs.clone(), states: Vec::new(), as_of: None };
+        let changed = fixture.operate_as(&admin, Operation::ChangeJobs(Box::new(change)));
+        assert_eq!(changed, Ok(Outcome::Changed { changed: 1, skipped: 0 }));
+    }
+    fixture.set_roles("ann", &[]);
+    fixture.pass(10);
+    assert_eq!(fixture.account(&ann).suspended_messages, 1);
 }
 
 #[test]

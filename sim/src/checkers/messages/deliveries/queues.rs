@@ -121,10 +121,12 @@ fn check_expiry(arrival: Arrival<'_, '_>, id: Id, tag: Tag, grant: &Grant<'_>) -
     let mut renewed = grant.state;
     let mut resumed = None;
     let mut expired = None;
+    let mut is_stopped = false;
     for (state, event) in audit.log.events_of(grant.queue) {
         match *event {
             Event::Attached { link, .. } if link.consumer == id => resumed = Some(state),
             Event::LeaseExtended { consumer, tag: of, .. } if (consumer, of) == (id, tag) => renewed = state,
+            Event::LeaseStopped { consumer, tag: of, .. } if (consumer, of) == (id, tag) => is_stopped = true,
             Event::LeaseEnded { consumer, tag: of, cause: Ending::Expired, .. } if (consumer, of) == (id, tag) => {
                 expired = Some(state)
             }
@@ -145,6 +147,8 @@ fn check_expiry(arrival: Arrival<'_, '_>, id: Id, tag: Tag, grant: &Grant<'_>) -
     // An extension is sent after a third of the lease, unless the client has heard of the expiry by then.
     let transit = 4 * (Duration::from(*audit.plan.latency.end()) + Duration::from(audit.plan.tick));
     let is_kept = matches!(record.source(), Some(Source::Queue { auto_extend: true, .. }))
+        // A stopped lease cannot be extended.
+        && !is_stopped
         && at.at.max(from + transit) + (until - from) / 2 < until
         && until + audit.round_trip < record.ended().at
         && !audit.calls().any(is_own);
@@ -183,7 +187,7 @@ pub(super) fn owed<'b, 'a>(audit: &Audit<'_>, record: &'b Record<'a>) -> Vec<Owe
         }
         let has_news = |link: &LoggedLink| {
             let last = highest_received(record.receptions[..index].iter().filter_map(|it| it.received), link);
-            state.consumers.get(&link.id).filter(|it| !it.has_ended()).is_none_or(|consumer| {
+            state.consumers.get(&link.id).filter(|it| !it.has_ended() && !it.is_disconnected).is_none_or(|consumer| {
                 // The client library releases a lease that is too short to reach the application, and gets the next.
                 let is_waiting = |tag: &Tag| tag.0 > last && is_deliverable(audit, link.id, *tag, number);
                 Duration::from_millis(state.lease_ms(link.id)) > audit.round_trip
