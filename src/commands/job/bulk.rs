@@ -36,6 +36,9 @@ pub async fn run(
     let mut actions = read_queues(client, &args.queues, async |queue: Queue| queue.bulk(action, &filter).await).await?;
     let total: u64 = actions.iter().map(|(_, action)| action.counts().total()).sum();
     if total == 0 {
+        if action == JobAction::Retry && filter.states.is_empty() && !output.json {
+            print_stderr("note: cancelled jobs match only with --state cancelled");
+        }
         return view::print_changed(Changed::default(), output, format!("no matching job to {verb}"));
     }
     let groups = view::largest_first(actions.iter().map(|(queue, action)| (queue, action.counts())));
@@ -68,7 +71,10 @@ pub async fn run(
     }
     view::print_changed(Changed { changed, skipped }, output, format!("{past} {}", counted(changed, "job")))?;
     if let Some(time) = undo.filter(|_| changed > 0 && !output.json) {
-        print_stderr(&format!("note: `restante job retry --state cancelled` with the same filter undoes this {time}"));
+        print_stderr(&format!(
+            "note: the jobs that depend on them are cancelled too; `restante job list --state cancelled` shows them all, and \
+             `restante job retry` can bring them back {time}"
+        ));
     }
     if action == JobAction::Retry && skipped > 0 {
         return Err(

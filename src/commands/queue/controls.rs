@@ -89,7 +89,14 @@ impl Pause {
             (Some(jobs), _) => {
                 let paused = target.of(client).pause_jobs(jobs.clone()).await;
                 paused.context(target.cannot(&format!("pause {jobs} in")))?;
-                print_part(target, "paused", &jobs)
+                print_part(target, "paused", &jobs)?;
+                // This reveals a mistyped name. The count is complete only once the pause has reached the whole backlog.
+                if !output.json && target.of(client).info().await.is_ok_and(|info| info.paused_jobs == 0) {
+                    print_stderr(&format!(
+                        "note: it blocks no job yet; check the name with `restante job list --queue {queue}`"
+                    ));
+                }
+                Ok(())
             }
             (None, Some(duration)) => {
                 target.of(client).pause_for(duration).await.context(target.cannot("pause"))?;

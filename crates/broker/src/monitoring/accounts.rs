@@ -25,8 +25,8 @@ use restante_state::{Principal, Scan, Standstill};
 use crate::metrics::limits::Limit;
 use crate::monitoring::health::{problem, shell_word};
 use crate::monitoring::scan::Scanner;
-use crate::monitoring::{schedules, standstills};
 use crate::monitoring::view::name_worst_warning;
+use crate::monitoring::{schedules, standstills};
 use crate::replica::Replica;
 
 /// A share rejects whatever would exceed it, so it is rarely used exactly. It is reported from this percentage.
@@ -274,7 +274,12 @@ impl Findings {
             // The name of a reply queue is the right to send to it.
             if !is_reply_queue(&target.name) {
                 let is_muted = target.is_queue
-                    && replica.store.state_machine.lock().is_muted(grants.namespace(), &target.name, QueueProblem::MessagesSkipped, replica_time);
+                    && replica.store.state_machine.lock().is_muted(
+                        grants.namespace(),
+                        &target.name,
+                        QueueProblem::MessagesSkipped,
+                        replica_time,
+                    );
                 self.add(whole, || messages_skipped(&target, whole, is_muted));
             }
         }
@@ -445,7 +450,8 @@ impl Findings {
         let mut of_tenants = Vec::from_iter(self.of_tenants.into_iter().map(|(_, problem)| problem));
         if let (count, Some(severity)) = self.unlisted {
             let message = format!("more problems are not listed: {count}");
-            let action = "They are listed once those above are resolved or muted. The status of a namespace lists only its own.";
+            let action =
+                "They are listed once those above are resolved or muted. The status of a namespace lists only its own.";
             let position = of_tenants.partition_point(|it| it.severity >= severity && !it.muted);
             of_tenants.insert(position, problem(severity, MORE_PROBLEMS, None, message, action));
         }

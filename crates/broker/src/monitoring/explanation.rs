@@ -78,9 +78,15 @@ pub(crate) fn put_into_words(explanation: &mut Explanation, subject: &WhySubject
             };
             previous_queue = step.queue.clone();
         }
+        // A group whose next job is ready lacks a worker, and a higher limit would not help it.
+        let lacks_worker = wait.steps.windows(2).any(|pair| {
+            pair[0].cause == Cause::GroupLimit
+                && !matches!(pair[1].cause, Cause::Running | Cause::Prefetched | Cause::Stopping)
+        });
         // The root comes first. A limit on the way to it can be raised too.
         for (step, distance) in wait.steps.iter().rev().zip(0..) {
-            let is_limit = matches!(step.cause, Cause::AllBusy | Cause::GroupLimit | Cause::ConcurrencyLimit | Cause::FullTarget);
+            let is_limit = matches!(step.cause, Cause::AllBusy | Cause::ConcurrencyLimit | Cause::FullTarget)
+                || (step.cause == Cause::GroupLimit && !lacks_worker);
             let advice = if distance == 0 || is_limit { advice_for(step, commands) } else { Vec::new() };
             for advice in advice {
                 if !wait.advice.contains(&advice) {
@@ -148,21 +154,26 @@ fn describe(step: &Step) -> String {
         Cause::Suspended => format!("{job} is due, but its sender has lost the permission to send it"),
         Cause::OrderingKey => format!("{job} waits for an earlier job with its ordering key"),
         Cause::UniqueKey => format!("{job} waits for an earlier job with its unique key"),
-        Cause::GroupLimit => format!("{job} waits because its group is at its concurrency limit"),
+        Cause::GroupLimit => format!("{job} waits behind other jobs of its group"),
         Cause::Dependency => format!("{job} waits for a job that it depends on"),
         Cause::UnsentDependencies => format!("{job} expects dependencies that have not been sent yet"),
         Cause::Backoff => format!("{job} waits for its next attempt{until}{error}"),
-        Cause::FullTarget => "dead letters wait for a queue that is full, or that their route may not send to".to_owned(),
+        Cause::FullTarget => {
+            "dead letters wait for a queue that is full, or that their route may not send to".to_owned()
+        }
         Cause::Delay => format!("{job} is delayed{until}"),
         Cause::Running => {
             let time = step.running_ms.map(|millis| format!(" for {}", duration(millis))).unwrap_or_default();
             let progress = step.progress.as_deref().map(|text| format!("; its progress is: {}", first_line(text)));
             format!("{job} has been running{time} on {worker}{}", progress.unwrap_or_default())
         }
-        Cause::Stopping => format!("{worker} was told to stop {job}, and keeps its lease until it has{}", match step.due {
-            Some(due) => format!(", or until {due}"),
-            None => String::new(),
-        }),
+        Cause::Stopping => format!(
+            "{worker} was told to stop {job}, and keeps its lease until it has{}",
+            match step.due {
+                Some(due) => format!(", or until {due}"),
+                None => String::new(),
+            }
+        ),
         Cause::DeadLettered => format!("{job} has failed, and is in the dead-letter queue{error}"),
         Cause::Cancelled => format!("{job} was cancelled, and can still be retried"),
         Cause::Ended => format!("{job} has ended"),
@@ -193,7 +204,9 @@ pub(crate) fn advice_for(step: &Step, commands: Commands<'_>) -> Vec<Advice> {
             let arguments = format!("queue resume {queue} {}", flag(pause.kind(), pause.name()));
             Some(commands.advise(format!("Resume the {pause}"), arguments))
         })),
-        Cause::Suspended => vec![Some(manual("Enable the sender, or give it the permission to send to the queue again"))],
+        Cause::Suspended => {
+            vec![Some(manual("Enable the sender, or give it the permission to send to the queue again"))]
+        }
         Cause::RateLimit => vec![Some(set("If the limit is too low, raise it", "--rate-limit COUNT/PERIOD"))],
         Cause::ConcurrencyLimit => vec![Some(set("If the limit is too low, raise it", "--concurrency-limit N"))],
         Cause::GroupLimit => {
@@ -205,7 +218,9 @@ pub(crate) fn advice_for(step: &Step, commands: Commands<'_>) -> Vec<Advice> {
             format!("queue show {queue}"),
         ))],
         Cause::UnsentDependencies => {
-            vec![Some(manual("Check the program that sends this flow. The job fails if it sends nothing until the timeout"))]
+            vec![Some(manual(
+                "Check the program that sends this flow. The job fails if it sends nothing until the timeout",
+            ))]
         }
         Cause::Backoff => vec![on_job("Once the cause of the failure is fixed, skip the backoff", "run-now")],
         Cause::Delay => vec![on_job("If it should not wait, run it now", "run-now")],
@@ -214,7 +229,7 @@ pub(crate) fn advice_for(step: &Step, commands: Commands<'_>) -> Vec<Advice> {
         Cause::Running if step.running_ms.is_some_and(|millis| millis >= STANDSTILL_MS) => {
             let suspect = step.group.as_deref().map(|it| ("group", it)).or(step.task.as_deref().map(|it| ("task", it)));
             vec![
-                suspect.map(|(kind, name)| {
+                suspect.filter(|_| step.pauses.is_empty()).map(|(kind, name)| {
                     let text = format!("If the jobs of this {kind} keep hanging, hold them back first");
                     commands.advise(text, format!("queue pause {queue} {}", flag(kind, name)))
                 }),
@@ -223,9 +238,15 @@ pub(crate) fn advice_for(step: &Step, commands: Commands<'_>) -> Vec<Advice> {
                 Some(set("To end such attempts automatically, set a timeout", "--job-timeout DURATION")),
             ]
         }
-        Cause::Prefetched => vec![disconnect(step, "If the worker hangs, take all of its jobs back, and restart it", commands)],
+        Cause::Prefetched => {
+            vec![disconnect(step, "If the worker hangs, take all of its jobs back, and restart it", commands)]
+        }
         Cause::Stopping => {
-            vec![disconnect(step, "If the worker does not stop it, disconnect the worker", commands)]
+            vec![disconnect(
+                step,
+                "If the worker does not stop it, restart that. A disconnect ends its lease within 30 s",
+                commands,
+            )]
         }
         Cause::Running
         | Cause::Updating

@@ -22,6 +22,7 @@ pub(super) fn describe(mut standstill: Standstill, namespace: &Name) -> Problem 
         root.key = None;
         root.progress = None;
         root.error = None;
+        root.pauses.clear();
     }
     let commands = Commands { namespace };
     let Standstill { count, duration_ms, .. } = standstill;
@@ -35,7 +36,8 @@ pub(super) fn describe(mut standstill: Standstill, namespace: &Name) -> Problem 
                 QueueProblem::JobsFailing => format!("{count} deliveries have failed"),
                 _ => format!("it is connected, and has {}", counted(count, "message")),
             };
-            let message = format!("the client {client} in namespace {namespace} has acked nothing for {time}: {details}");
+            let message =
+                format!("the client {client} in namespace {namespace} has acked nothing for {time}: {details}");
             let advice = vec![
                 manual("Repair or restart the client. It then gets its unacked messages again"),
                 commands.advise("See what waits", format!("why --inbox {}", shell_word(client))),
@@ -55,7 +57,9 @@ pub(super) fn describe(mut standstill: Standstill, namespace: &Name) -> Problem 
             ("cursor_stalled", None, (message, advice))
         }
     };
-    let sentences = advice.into_iter().map(|Advice { text, command }| match command {
+    let repeats_mute =
+        |it: &Advice| standstill.is_muted && it.command.as_ref().is_some_and(|it| it.contains("queue mute "));
+    let sentences = advice.into_iter().filter(|it| !repeats_mute(it)).map(|Advice { text, command }| match command {
         Some(command) => format!("{text}: `{command}`."),
         None => format!("{text}."),
     });
@@ -92,15 +96,19 @@ fn describe_queue(standstill: &Standstill, name: &Name, commands: Commands<'_>) 
         QueueProblem::JobStuck => {
             let worker = root.map_or_else(|| "a worker".to_owned(), worker_name);
             let others = if count > 1 { format!("; {count} consumers are stuck") } else { String::new() };
-            let message =
-                format!("a job of {the_queue} is stuck: {worker} has held {job} for {time} without an end or a progress report{others}");
+            let message = format!(
+                "a job of {the_queue} is stuck: {worker} has held {job} for {time} without an end or a progress report{others}"
+            );
             // `why` knows the job's group, and so can say better what to pause.
             let root = root.map(|root| Step { task: None, running_ms: Some(duration_ms), ..root.clone() });
             let advice = root.into_iter().flat_map(|root| advice_for(&root, commands));
             (message, advice.chain([why]).collect())
         }
         QueueProblem::NoConsumer => (
-            format!("{the_queue} has no consumer: it has {} ready, and none has ended for {time}", counted(count, "message")),
+            format!(
+                "{the_queue} has no consumer: it has {} ready, and none has ended for {time}",
+                counted(count, "message")
+            ),
             [for_cause(Cause::NoConsumer), vec![mute("If its messages are meant to wait, mute this")]].concat(),
         ),
         QueueProblem::MessagesExpired => (
@@ -119,7 +127,11 @@ fn describe_queue(standstill: &Standstill, name: &Name, commands: Commands<'_>) 
         }
         QueueProblem::ResultsFull => (
             format!("{the_queue} leases nothing: its results have reached their limit, and {count} of its jobs wait"),
-            [for_cause(Cause::ResultsLimit), vec![manual("Otherwise it continues when results expire; see --keep-results")]].concat(),
+            [
+                for_cause(Cause::ResultsLimit),
+                vec![manual("Otherwise it continues when results expire; see --keep-results")],
+            ]
+            .concat(),
         ),
         QueueProblem::JobsFailing => {
             let example = root.map(|_| format!(", such as those of {job}")).unwrap_or_default();
@@ -127,9 +139,13 @@ fn describe_queue(standstill: &Standstill, name: &Name, commands: Commands<'_>) 
             let advice = [
                 Some(on_job("See its errors", "show").unwrap_or(errors)),
                 Some(manual("Repair the worker, or what it depends on")),
-                Some(commands.advise("To stop the attempts meanwhile, pause the queue", format!("queue pause {queue}"))),
+                Some(
+                    commands.advise("To stop the attempts meanwhile, pause the queue", format!("queue pause {queue}")),
+                ),
             ];
-            let message = format!("jobs of {the_queue} keep failing: {count} deliveries in {time} have ended without an ack{example}");
+            let message = format!(
+                "jobs of {the_queue} keep failing: {count} deliveries in {time} have ended without an ack{example}"
+            );
             (message, advice.into_iter().flatten().collect())
         }
         QueueProblem::KeyBlocked => {
@@ -147,7 +163,9 @@ fn describe_queue(standstill: &Standstill, name: &Name, commands: Commands<'_>) 
         QueueProblem::JobsDeclined => {
             let who = if is_minor { "some workers do not know" } else { "no connected worker knows" };
             let advice = vec![
-                manual("Start a worker that does. Without one, they are dead-lettered after the queue's --decline-timeout"),
+                manual(
+                    "Start a worker that does. Without one, they are dead-lettered after the queue's --decline-timeout",
+                ),
                 commands.advise("See what is missing", format!("queue peek {queue}")),
             ];
             (format!("{who} the task or the arguments of {count} of the jobs of {the_queue}"), advice)
@@ -160,10 +178,15 @@ fn describe_queue(standstill: &Standstill, name: &Name, commands: Commands<'_>) 
             (message, for_cause(Cause::FullTarget).into_iter().chain(explain).collect())
         }
         QueueProblem::DeadLettersHigh => (
-            format!("the dead letters of {the_queue} take {count}% of their limit: what exceeds it counts against the queue itself"),
+            format!(
+                "the dead letters of {the_queue} take {count}% of their limit: what exceeds it counts against the queue itself"
+            ),
             vec![
                 commands.advise("Retry them", format!("job retry --queue {queue} --state dead")),
-                commands.advise("Or give its dead-letter queue a higher limit. See its name", format!("queue show {queue}")),
+                commands.advise(
+                    "Or give its dead-letter queue a higher limit. See its name",
+                    format!("queue show {queue}"),
+                ),
             ],
         ),
         QueueProblem::DeadLetters => {
@@ -184,7 +207,9 @@ fn describe_queue(standstill: &Standstill, name: &Name, commands: Commands<'_>) 
         }
         QueueProblem::JobsSuspected => (
             format!("workers have repeatedly died with {count} of the jobs of {the_queue}"),
-            vec![manual("They run in ever smaller groups, and one that kills its worker is dead-lettered. See the workers' logs")],
+            vec![manual(
+                "They run in ever smaller groups, and one that kills its worker is dead-lettered. See the workers' logs",
+            )],
         ),
     }
 }

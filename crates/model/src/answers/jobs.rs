@@ -162,8 +162,10 @@ impl Model {
             let node = &self.nodes[dependent];
             match details.retry_until {
                 Some(_) => {
-                    let is_kept =
-                        self.cancelled_jobs.iter().any(|(key, it)| (key.0, it.stored.message.id) == *dependent && it.follows_dependency);
+                    let is_kept = self
+                        .cancelled_jobs
+                        .iter()
+                        .any(|(key, it)| (key.0, it.stored.message.id) == *dependent && it.follows_dependency);
                     is_kept && node.waiter.as_ref().is_some_and(|it| it.end != Some(WaitEnd::Complete))
                 }
                 None => {

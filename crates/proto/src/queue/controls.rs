@@ -159,4 +159,3 @@ pub fn last_consumer_error() -> ErrorCode {
                   consumer first, or requeue the jobs that it holds";
     ErrorCode::InvalidSetting(reason.to_owned())
 }
-

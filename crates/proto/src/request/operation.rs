@@ -29,7 +29,8 @@ use crate::security::auth::TokenId;
 use crate::security::password_hash::PasswordHash;
 use crate::security::permission::{Action, Authorizer, Kind, Need, check_subscription, not_for_clients, on_address};
 use crate::types::{
-    AccessKind, ConsumerId, Epoch, ErrorCode, Id, MessageId, Name, NameKind, Offset, ProducerId, RegistrationId, RequestId, Time,
+    AccessKind, ConsumerId, Epoch, ErrorCode, Id, MessageId, Name, NameKind, Offset, ProducerId, RegistrationId,
+    RequestId, Time,
 };
 
 /// Maximum number of settings in one operation. That is several times as many as there are.
@@ -515,9 +516,12 @@ impl Operation {
             Self::ChangeJobs(change) if change.action == JobAction::Cancel => {
                 checker.require(Need::Cancel(&change.queue))
             }
-            Self::DeleteQueue { queue } | Self::DeleteMessage { queue, .. } | Self::RunNow { queue, .. } | Self::PauseJobs { queue, .. } | Self::MuteProblem { queue, .. } | Self::DisconnectConsumer { queue, .. } => {
-                checker.require(manage_queue(queue))
-            }
+            Self::DeleteQueue { queue }
+            | Self::DeleteMessage { queue, .. }
+            | Self::RunNow { queue, .. }
+            | Self::PauseJobs { queue, .. }
+            | Self::MuteProblem { queue, .. }
+            | Self::DisconnectConsumer { queue, .. } => checker.require(manage_queue(queue)),
             Self::ChangeJobs(change) => checker.require(manage_queue(&change.queue)),
             Self::PauseQueue { queue, .. } => checker.require(Need::On(Action::Consume, Kind::Queue, queue)),
             Self::PutSchedule { schedule, .. } => {
@@ -682,11 +686,15 @@ impl Operation {
                 | AccessChange::UpdateRole { permissions: ListChange::Remove(_), .. }
                 | AccessChange::UpdateUser { roles: None | Some(ListChange::Remove(_)), .. },
             ) => Admission::Reserved,
-            Self::UpdateQueue { settings, .. } if matches!(settings[..], [QueueSetting::ResultTtlMs(_) | QueueSetting::CancelledTtlMs(_)]) => {
+            Self::UpdateQueue { settings, .. }
+                if matches!(settings[..], [QueueSetting::ResultTtlMs(_) | QueueSetting::CancelledTtlMs(_)]) =>
+            {
                 Admission::Reserved
             }
             Self::ChangeRelease { change, .. } if **change == ReleaseChange::Delete => Admission::Reserved,
-            Self::ChangeJobs(change) if matches!(change.action, JobAction::Cancel | JobAction::Delete | JobAction::Requeue) => {
+            Self::ChangeJobs(change)
+                if matches!(change.action, JobAction::Cancel | JobAction::Delete | JobAction::Requeue) =>
+            {
                 Admission::Overtakes
             }
             Self::Routing { change, .. } => change.admission(),

@@ -15,6 +15,7 @@ use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, NamespaceId, Tag, Time};
 
 use super::budget;
 use crate::catalog::attachment::{Admission, Attachment};
+use crate::catalog::queuing::consumers::tags_of;
 use crate::catalog::queuing::consumers::{BoundTo, Lease, Life, QueueConsumer, Taken};
 use crate::catalog::queuing::watch::LeaseWatch;
 use crate::entry::actor::Principal;
@@ -24,7 +25,6 @@ use crate::entry::work::SETTLED_PER_ENTRY_MAX;
 use crate::index::ready::Lane;
 use crate::index::store::inconsistent;
 use crate::logs::Logs;
-use crate::catalog::queuing::consumers::tags_of;
 use crate::logs::leases::Ending;
 
 fn range_of(tags: Tags) -> Range<u64> {
@@ -53,7 +53,9 @@ pub(super) fn attach_queue(
 ) -> Result<Attached, RequestError> {
     let known = logs.catalog.consumers.id_of(new.request_id);
     let named = known.filter(|id| attach.resumes.is_none_or(|resumed| logs.catalog.id_base.strip(resumed) == *id));
-    let current = named.and_then(|id| logs.catalog.consumers.get(id)).filter(|consumer| !consumer.has_ended() && !consumer.is_disconnected);
+    let current = named
+        .and_then(|id| logs.catalog.consumers.get(id))
+        .filter(|consumer| !consumer.has_ended() && !consumer.is_disconnected);
     let current =
         current.filter(|consumer| consumer.bound.map(|it| it.connection) == options.bound.map(|it| it.connection));
     let taken = match (new.admit(attach, Epoch(0), current.map(|consumer| &consumer.attachment))?, known) {
@@ -311,8 +313,8 @@ pub(super) fn disconnect(
     let id = logs.catalog.id_base.strip(consumer);
     logs.catalog.consumers.get(id).filter(|it| it.queue == log && !it.has_ended()).ok_or(ErrorCode::ConsumerEnded)?;
     let destination = logs.catalog.destinations.get(key);
-    let is_temporary = destination.declared().is_some_and(|it| it.declaration.auto_delete)
-        || logs.catalog.queue(key)?.ends_with_group;
+    let is_temporary =
+        destination.declared().is_some_and(|it| it.declaration.auto_delete) || logs.catalog.queue(key)?.ends_with_group;
     if is_temporary && destination.messages() > 0 && logs.catalog.subscribed_to(key).eq([id]) {
         return Err(last_consumer_error().into());
     }

@@ -8,6 +8,7 @@ use restante_proto::request::operation::Outcome;
 use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{ErrorCode, MessageId, NamespaceId};
 
+use crate::catalog::queuing::consumers::tags_of;
 use crate::catalog::queuing::consumers::{Lease, Stop, Taken};
 use crate::catalog::queuing::jobs::{FoundJob, Place};
 use crate::entry::budget::Task;
@@ -18,7 +19,6 @@ use crate::index::cancelled::CancelledJob;
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
 use crate::logs::Logs;
-use crate::catalog::queuing::consumers::tags_of;
 use crate::logs::leases::Ending;
 
 /// The rows that it takes to find and change one job.

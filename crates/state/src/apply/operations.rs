@@ -8,7 +8,8 @@ use restante_proto::security::permission::{Action, Authorizer, Kind, Need};
 use restante_proto::{ErrorCode, RequestId};
 
 use super::{
-    accounts, clients, consumers, inboxes, jobs, producers, queues, releases, remembered, routing, schedules, servers, topics,
+    accounts, clients, consumers, inboxes, jobs, producers, queues, releases, remembered, routing, schedules, servers,
+    topics,
 };
 use crate::catalog::Catalog;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};

@@ -261,7 +261,7 @@ impl IdRenewal {
             | Kind::KeptResult
             | Kind::WaitingLetter
             | Kind::ParkedLetter
-        | Kind::CancelledRow
+            | Kind::CancelledRow
             | Kind::InLine
             | Kind::Head
             | Kind::HeldSlots

@@ -47,11 +47,23 @@ impl Logs<'_> {
     }
 
     /// Keeps a delayed or waiting job of the queue at `key`, if there is room. The caller must end it next.
-    pub(super) fn keep_delayed(&mut self, key: u32, delayed: &Delayed, due: Option<Deadline>, follows_dependency: bool) -> io::Result<()> {
+    pub(super) fn keep_delayed(
+        &mut self,
+        key: u32,
+        delayed: &Delayed,
+        due: Option<Deadline>,
+        follows_dependency: bool,
+    ) -> io::Result<()> {
         let failures = delayed.redriven.clone().unwrap_or_default();
         let annotation = Annotation { history: delayed.history.clone(), failures, ..Annotation::default() };
         let sender = delayed.owner.and_then(|owner| self.catalog.accounts.get(owner)).map(|it| it.record.actor.clone());
-        self.keep(key, &Located::new(0, delayed.span), delayed.labels, annotation, Wait { due, sender, follows_dependency })
+        self.keep(
+            key,
+            &Located::new(0, delayed.span),
+            delayed.labels,
+            annotation,
+            Wait { due, sender, follows_dependency },
+        )
     }
 
     /// Keeps the job `id`, which is in the schedule of the queue at `key`, if there is room. The caller must cancel it next.
@@ -60,7 +72,12 @@ impl Logs<'_> {
         // The jobs of a deleted sender must not come back.
         let Some(delayed) = self.index.scheduled_copy(job)?.filter(|it| !self.is_cancelled(it)) else { return Ok(()) };
         let due = self.index.due.get(job)?.map(|due| due.0);
-        self.keep_delayed(key, &delayed, due.filter(|due| *due != Deadline::NEVER && !delayed.is_waiting), follows_dependency)
+        self.keep_delayed(
+            key,
+            &delayed,
+            due.filter(|due| *due != Deadline::NEVER && !delayed.is_waiting),
+            follows_dependency,
+        )
     }
 
     fn keep(
@@ -102,8 +119,7 @@ impl Logs<'_> {
     /// Keeps a retry of the cancelled job `id` from running before `until`.
     pub(crate) fn delay_retry(&mut self, key: u32, id: MessageId, until: Time) -> io::Result<()> {
         let log = self.catalog.destinations.get(key).log_id();
-        if let Some(CancelledRow::Job(job)) = self.index.jobs.cancelled.get_mut(cancelled_key(log, id))?
-        {
+        if let Some(CancelledRow::Job(job)) = self.index.jobs.cancelled.get_mut(cancelled_key(log, id))? {
             job.due = Some(Deadline::elapsed(until));
         }
         Ok(())
@@ -181,7 +197,12 @@ impl Logs<'_> {
             self.catalog.access.is_deleted(&it.actor)
                 || self.catalog.accounts.get(it.principal).is_some_and(|it| kept.span.run < it.record.cancelled_below)
         });
-        if has_failed_dependency || ends_with_sender || kept.number <= purged_up_to || self.is_superseded(job)? || self.index.due.get(job)?.is_some() {
+        if has_failed_dependency
+            || ends_with_sender
+            || kept.number <= purged_up_to
+            || self.is_superseded(job)?
+            || self.index.due.get(job)?.is_some()
+        {
             return Ok(false);
         }
         let CancelledJob { span, labels, annotation, due, .. } = *self.take_cancelled(log, id)?;

@@ -150,7 +150,9 @@ impl Logs<'_> {
         if let Some(rest) = rest {
             let position = match &rest {
                 // These have reported where they stopped.
-                Sweep::Quotas { .. } | Sweep::InboxSize | Sweep::DeletedParkedLetters | Sweep::DeletedCancelledJobs => None,
+                Sweep::Quotas { .. } | Sweep::InboxSize | Sweep::DeletedParkedLetters | Sweep::DeletedCancelledJobs => {
+                    None
+                }
                 Sweep::RetentionTime { from } | Sweep::Retries { from } => Some((0, *from, 0)),
                 Sweep::DeletedLetters { numbers } => Some((0, numbers.start, 0)),
                 Sweep::RetryNow { offsets } => Some((0, offsets.start, offsets.end)),

@@ -44,7 +44,8 @@ impl Logs<'_> {
     pub(super) fn timeouts(&self, consumer: &QueueConsumer) -> impl Iterator<Item = (Range<u64>, Time)> {
         self.catalog.job_timeout_ms(consumer).into_iter().flat_map(|timeout_ms| {
             let running = consumer.started_leases().filter(|(_, lease)| lease.stop.is_none());
-            running.filter_map(move |(tags, lease)| Some((tags, Time(lease.timed_from()?.0.saturating_add(timeout_ms)))))
+            running
+                .filter_map(move |(tags, lease)| Some((tags, Time(lease.timed_from()?.0.saturating_add(timeout_ms)))))
         })
     }
 

@@ -19,12 +19,12 @@ use crate::entry::effect::Effect;
 use crate::entry::work::{Position, Work, WorkBudget, WorkReport};
 use crate::index::Index;
 use crate::index::annotations::Annotation;
-use crate::index::store::inconsistent;
 use crate::index::delays::scheduled_log;
 use crate::index::inline::Inline;
 use crate::index::log::{CopyKind, Located, LogId, Span};
 use crate::index::reason::ReleaseReason;
 use crate::index::relations::JobKey;
+use crate::index::store::inconsistent;
 use crate::index::timers::{Timer, TimerKey};
 
 /// Number of ids that the commands of one entry may take. The other half of the ordinals is for delivery receipts.

@@ -22,13 +22,13 @@ use restante_proto::{
 
 use super::state::StateMachine;
 use crate::apply::send::is_resend;
+use crate::catalog::queuing::consumers::tags_of;
 use crate::catalog::router::{self, Routed};
 use crate::catalog::servers::ServerEntry;
 use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
 use crate::entry::work::WorkLimits;
 use crate::index::log::LogId;
-use crate::catalog::queuing::consumers::tags_of;
 use crate::read::overdue::Overdue;
 use crate::read::scan::{Scan, ScanStep, ScanStop};
 use crate::read::tiers::{TieredPage, TopicStorage};

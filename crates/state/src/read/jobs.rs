@@ -10,7 +10,8 @@ use restante_proto::job::search::{Attempt, JobDetails, start_of};
 use restante_proto::job::statistics::TaskStats;
 use restante_proto::job::{JobInfo, JobState};
 use restante_proto::limits::{
-    CONTINUATIONS_FOLLOWED_MAX, DEPENDENTS_COUNTED_MAX, DEPENDENTS_SHOWN_MAX, SHORT_ERROR_BYTES, SHOWN_PAYLOAD_BYTES_MAX,
+    CONTINUATIONS_FOLLOWED_MAX, DEPENDENTS_COUNTED_MAX, DEPENDENTS_SHOWN_MAX, SHORT_ERROR_BYTES,
+    SHOWN_PAYLOAD_BYTES_MAX,
 };
 use restante_proto::request::query::Page;
 use restante_proto::security::permission::{Action, Grants, Kind};
@@ -152,7 +153,11 @@ impl Reader<'_> {
                 let is_affected = match is_retry {
                     true => {
                         node.waiter.is_some_and(|it| it.phase != Phase::Released)
-                            && self.index.jobs.cancelled_job(LogId(log), Id(id))?.is_some_and(|it| it.follows_dependency)
+                            && self
+                                .index
+                                .jobs
+                                .cancelled_job(LogId(log), Id(id))?
+                                .is_some_and(|it| it.follows_dependency)
                     }
                     false => node.waiting().is_some_and(|it| it.progress.on_failure != OnFailure::Run),
                 };
@@ -206,7 +211,8 @@ impl Reader<'_> {
             }
             Place::Cancelled(kept) => {
                 let Queue { settings, cancelled, .. } = self.catalog.queue(key)?;
-                let kept_ms = if kept.number <= cancelled.purged_up_to { 0 } else { settings.effective_cancelled_ttl_ms() };
+                let kept_ms =
+                    if kept.number <= cancelled.purged_up_to { 0 } else { settings.effective_cancelled_ttl_ms() };
                 let until = Deadline::elapsed(kept.at.0).plus_ms(kept_ms);
                 details.retry_until = Some(until.to_utc(self.catalog.stamp()));
                 (Some(Cow::Owned(kept.annotation)), Some(kept.labels), Located::new(0, kept.span))
@@ -279,7 +285,11 @@ pub(super) fn details<'a>(grants: &'a Grants, job: &'a JobRef) -> Scan<'a, Box<J
     Scan::new(move |reader, step| {
         step.begin_item()?;
         let details = reader.job_details(grants, job, &mut cache)?;
-        step.spend(LOOKUP_UNITS + cache.locked_units + WorkBudget::ROW * (details.dependents.len() as u64 + 2 * u64::from(details.affected)));
+        step.spend(
+            LOOKUP_UNITS
+                + cache.locked_units
+                + WorkBudget::ROW * (details.dependents.len() as u64 + 2 * u64::from(details.affected)),
+        );
         Ok(Box::new(details))
     })
 }

@@ -56,7 +56,8 @@ pub(super) fn search<'a>(grants: &'a Grants, request: &'a JobSearch, mut bytes_l
                 continue;
             };
             // The cause of a ready job and the holder of a leased one are found among the queue's consumers.
-            let reads_consumers = found.as_ref().is_some_and(|job| matches!(job.info.state, JobState::Ready | JobState::InFlight));
+            let reads_consumers =
+                found.as_ref().is_some_and(|job| matches!(job.info.state, JobState::Ready | JobState::InFlight));
             let found = found.filter(|job| job.info.id.index() <= cursor.as_of && filter.has_state(job.info.state));
             let job = found.map(|job| reader.describe_job(key, job, &mut cache)).transpose()?;
             let cost = 3 * WorkBudget::ROW
@@ -132,7 +133,8 @@ impl Reader<'_> {
             ENDED if wants(&[Acked, Cancelled, Expired]) => self.next_ended(key, filter, [from, skip], row),
             CANCELLED if wants(&[Cancelled]) => {
                 let log = queue.log_id();
-                let next = self.index.jobs.cancelled.first(cancelled_key(log, Id(from)), cancelled_key(log, Id(u64::MAX)))?;
+                let next =
+                    self.index.jobs.cancelled.first(cancelled_key(log, Id(from)), cancelled_key(log, Id(u64::MAX)))?;
                 let Some(([.., id], _)) = next else { return Ok(None) };
                 let kept = self.index.jobs.cancelled_job(log, Id(id))?;
                 let kept = kept.filter(|job| job.annotation.failed_in <= cursor.as_of);

@@ -345,7 +345,9 @@ impl Examiner<'_, '_> {
             }
             // The time that the job has waited before its first attempt did not block its key.
             let age_ms = match annotation.failures.first() {
-                Some(first) => self.reader.catalog.utc.0.saturating_sub(first.started_at.0) + self.since(self.reader.catalog.time),
+                Some(first) => {
+                    self.reader.catalog.utc.0.saturating_sub(first.started_at.0) + self.since(self.reader.catalog.time)
+                }
                 None => self.now.0.saturating_sub(of.entered_at(index, &message)?.0),
             };
             if annotation.link.is_some_and(|link| link.next != 0) && age_ms >= STANDSTILL_MS {
@@ -356,7 +358,8 @@ impl Examiner<'_, '_> {
             example = example.or(Some(message));
         }
         // The backoff of a job that has failed very often can be longer than the time that counts as recent.
-        let is_retrying = |offset| of.annotation(index, offset).is_ok_and(|it| it.is_some_and(|it| it.retry_at.is_some()));
+        let is_retrying =
+            |offset| of.annotation(index, offset).is_ok_and(|it| it.is_some_and(|it| it.retry_at.is_some()));
         let looping = of.observed.setbacks.as_ref().and_then(|it| it.looping);
         let looping = looping.filter(|(offset, at)| self.is_recent(*at) || is_retrying(*offset));
         let looping =
@@ -399,7 +402,8 @@ impl Examiner<'_, '_> {
             let stopping = consumer.started_leases().next().filter(|(_, lease)| lease.stop.is_some());
             return Ok(stopping.and_then(|(tags, lease)| {
                 let running_ms = self.since(lease.timed_from()?);
-                (running_ms >= timeout_ms.saturating_add(STANDSTILL_MS)).then(|| (running_ms, lease.offsets(&tags).start))
+                (running_ms >= timeout_ms.saturating_add(STANDSTILL_MS))
+                    .then(|| (running_ms, lease.offsets(&tags).start))
             }));
         }
         let offset_of = |tag: u64| Some(consumer.leases.get(&tag)?.offsets(&(tag..tag + 1)).start);
@@ -495,7 +499,8 @@ impl Examiner<'_, '_> {
             self.step.spend(catalog.consumers.live_count());
             let has_long_job = |it: &&QueueConsumer| {
                 let is_old = |(_, since): (u64, Time)| self.now.0.saturating_sub(since.0) >= STANDSTILL_MS;
-                !it.watch.reports.is_empty() || (it.watch.oldest.is_some_and(is_old) && catalog.job_timeout_ms(it).is_some())
+                !it.watch.reports.is_empty()
+                    || (it.watch.oldest.is_some_and(is_old) && catalog.job_timeout_ms(it).is_some())
             };
             let all = catalog.consumers.live().filter_map(|(_, id)| catalog.consumers.get(id));
             all.filter(has_long_job).filter_map(process_of).collect()

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use restante_proto::job::dependencies::JobRef;
+use restante_proto::job::dependencies::OnFailure;
 use restante_proto::limits::{EXPLAINED_JOBS_MAX, SHORT_ERROR_BYTES};
 use restante_proto::monitoring::explanation::{Cause, Explanation, Step, Wait, WhySubject};
 use restante_proto::request::command::{MESSAGE_GROUP, MESSAGE_KEY, message_group, task_and_payload};
@@ -161,7 +162,8 @@ impl Reader<'_> {
     ) -> Result<Explanation, ScanStop> {
         step.begin_item()?;
         step.spend(WorkBudget::ROW);
-        let key = self.catalog.destinations.client_key_of(grants.namespace(), client).ok_or(ErrorCode::NotRegistered)?;
+        let key =
+            self.catalog.destinations.client_key_of(grants.namespace(), client).ok_or(ErrorCode::NotRegistered)?;
         let stats = self.stats(self.catalog.destinations.get(key), now)?;
         let ready_cause = match stats.consumers {
             _ if self.catalog.paused_at.is_some() => Cause::ClusterPaused,
@@ -201,12 +203,20 @@ impl Reader<'_> {
     }
 
     /// Counts the jobs that wait for a slot of their group, and finds the group that has the most.
-    fn count_slot_waiters(&self, queue: &Destination, census: &mut Census, step: &mut ScanStep) -> Result<(), ScanStop> {
+    fn count_slot_waiters(
+        &self,
+        queue: &Destination,
+        census: &mut Census,
+        step: &mut ScanStep,
+    ) -> Result<(), ScanStop> {
         let LogId(log) = queue.log_id();
         while census.of(&[Cause::GroupLimit]) < EXPLAINED_JOBS_MAX
             && let [group, priority, offset] = census.next_slot_waiter
-            && let Some(([_, group, priority, offset], _)) =
-                self.index.jobs.slot_waiters.first([log, group, priority, offset], [log, u64::MAX, u64::MAX, u64::MAX])?
+            && let Some(([_, group, priority, offset], _)) = self
+                .index
+                .jobs
+                .slot_waiters
+                .first([log, group, priority, offset], [log, u64::MAX, u64::MAX, u64::MAX])?
         {
             step.begin_item()?;
             step.spend(WorkBudget::ROW);
@@ -439,7 +449,9 @@ impl Reader<'_> {
             described.group = label_of(&headers, MESSAGE_GROUP);
             described.key = label_of(&headers, MESSAGE_KEY);
         }
-        if let Some(queue) = queue.queue().filter(|_| shows_labels && described.cause == Cause::JobsPaused) {
+        if let Some(queue) =
+            queue.queue().filter(|_| shows_labels && matches!(described.cause, Cause::JobsPaused | Cause::Running))
+        {
             described.pauses = queue.pauses_of(described.task.as_ref(), message_group(&headers)).cloned().collect();
         }
         Ok(())
@@ -462,6 +474,7 @@ impl Reader<'_> {
             (Cause::GroupLimit, Some((_, Place::Queued(message)))) => self.slot_holder(queue, message.first, step),
             (Cause::UniqueKey, Some((id, _))) => self.unique_key_holder([log.0, id.0]),
             (Cause::Dependency, Some((id, _))) => self.pending_dependency([log.0, id.0], step),
+            (Cause::Cancelled, Some((id, _))) => self.cancelled_dependency([log.0, id.0], step),
             (Cause::FullTarget, _) => {
                 let targets = queue.declared().into_iter().flat_map(|declared| declared.parked.keys());
                 let target = targets.filter_map(|target| self.catalog.owner_of(*target)).next();
@@ -483,7 +496,8 @@ impl Reader<'_> {
         if longest.is_none() && !processes.is_empty() {
             step.spend(self.catalog.consumers.live_count());
             let all = self.catalog.consumers.live().filter_map(|(_, id)| self.catalog.consumers.get(id));
-            longest = all.filter(|it| it.process().is_some_and(|it| processes.contains(&it))).filter_map(first_lease).min();
+            longest =
+                all.filter(|it| it.process().is_some_and(|it| processes.contains(&it))).filter_map(first_lease).min();
         }
         let found = longest.and_then(|(_, log, offset)| Some((self.catalog.owner_of(log)?, offset)));
         found.map(|(key, offset)| self.link_at(self.catalog.destinations.get(key), offset)).transpose()
@@ -561,5 +575,20 @@ impl Reader<'_> {
             }
         }
         Ok(pending)
+    }
+
+    /// A cancelled dependency that must be retried before the cancelled `job` can be.
+    fn cancelled_dependency(&self, [log, id]: JobKey, step: &mut ScanStep) -> io::Result<Option<Link>> {
+        let waiter = self.index.jobs.nodes.get([log, id])?.and_then(|node| node.waiter);
+        let blocked = waiter.map(|it| it.progress).filter(|it| it.failed > 0 && it.on_failure != OnFailure::Run);
+        for position in 0..blocked.map_or(0, |progress| progress.sent.min(SEARCHED_MAX as u32)) {
+            step.spend(2 * WorkBudget::ROW);
+            let Some(row) = self.index.jobs.dependencies.get([log, id, position.into()])? else { break };
+            let DependsOn(dependency @ [log, id]) = *row;
+            if self.index.jobs.cancelled_job(LogId(log), Id(id))?.is_some() {
+                return Ok(Some(Link::Job(dependency)));
+            }
+        }
+        Ok(None)
     }
 }

@@ -175,7 +175,8 @@ fn disconnect_shortens_a_long_lease() {
 #[test]
 fn disconnect_does_not_delete_an_auto_delete_queue_with_its_messages() {
     let mut fixture = Fixture::new().upgraded();
-    let declaration = QueueDeclaration { durable: true, auto_delete: true, exclusive: false, arguments: Default::default() };
+    let declaration =
+        QueueDeclaration { durable: true, auto_delete: true, exclusive: false, arguments: Default::default() };
     let change = Box::new(RoutingChange::DeclareQueue { name: name("jobs"), declaration });
     fixture.operate(Operation::Routing { connection: None, change }).unwrap();
     fixture.job_with(TASK, "resize");

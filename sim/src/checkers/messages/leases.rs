@@ -86,7 +86,9 @@ pub(in crate::checkers) fn check(audit: &Audit<'_>) -> Checked {
                         .fold(violation, Violation::about)
                 })?;
             }
-            if let Some(Command::Operate { operation: Operation::DisconnectConsumer { consumer, .. }, .. }) = command_of(step) {
+            if let Some(Command::Operate { operation: Operation::DisconnectConsumer { consumer, .. }, .. }) =
+                command_of(step)
+            {
                 queues.values_mut().for_each(|queue| queue.shorten_leases(consumer, context.now_ms()));
             }
         }

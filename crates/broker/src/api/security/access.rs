@@ -255,7 +255,9 @@ fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode
         Query::Job { queue, .. } => Need::Jobs(queue),
         Query::Why(WhySubject::Queue(queue)) => Need::On(Action::Monitor, Kind::Queue, queue),
         Query::Why(WhySubject::Inbox(client)) => Need::On(Action::Monitor, Kind::Client, client),
-        Query::JobDetails(job) | Query::Dependencies { job, .. } | Query::Why(WhySubject::Job(job)) => Need::Jobs(&job.queue),
+        Query::JobDetails(job) | Query::Dependencies { job, .. } | Query::Why(WhySubject::Job(job)) => {
+            Need::Jobs(&job.queue)
+        }
         Query::Jobs(search) => Need::On(Action::Consume, Kind::Queue, &search.queue),
         Query::LastValue(topic) | Query::LastWithKey { topic, .. } => Need::On(Action::Subscribe, Kind::Topic, topic),
         Query::Queue(queue) | Query::Tasks(queue) | Query::Consumers { queue, .. } => {

@@ -50,7 +50,9 @@ pub(crate) fn add_tenant_problems(view: &mut ClusterView, problems: Vec<Problem>
         (Health::Unavailable, _) => servers.clone(),
         (Health::Healthy, Some(work)) => format!("{work}; {servers}"),
         (Health::Degraded, Some(work)) => format!("{servers}; {work}"),
-        (_, None) if problems.iter().any(|problem| problem.muted) => format!("{servers}; the problems of work are muted"),
+        (_, None) if problems.iter().any(|problem| problem.muted) => {
+            format!("{servers}; the problems of work are muted")
+        }
         (_, None) => format!("{servers}; no work is stuck"),
     };
     view.problems.extend(problems);

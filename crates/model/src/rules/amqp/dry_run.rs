@@ -131,7 +131,10 @@ impl Model {
     /// is taken to need none.
     fn without_share(&self, actor: &Actor, route: &Route, message: &Message) -> Result<Vec<Id>, SendRejection> {
         let load = Load::of(message);
-        let displaces = |id: &Id| !self.has_capacity(*id, load) && self.can_free_capacity(*id, load);
+        let displaces = |id: &Id| {
+            let is_tiered = self.destinations[id].messages.values().any(|stored| stored.is_tiered);
+            !self.has_capacity(*id, load) && self.can_free_capacity(*id, load) && !is_tiered
+        };
         let budget = self.budget(actor.namespace, None);
         let Some(mut budget) = budget.filter(|_| !route.recipients.iter().chain(&route.logs).all(displaces)) else {
             return Ok(Vec::new());

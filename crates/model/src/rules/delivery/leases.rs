@@ -8,8 +8,8 @@ use crate::rules::destinations::queues::valid_lease;
 use crate::rules::timers::due_in_order;
 use crate::state::{ensure, later};
 use crate::{
-    Applied, Attachment, Bound, Deadline, Ending, Event, Lease, Life, Model, ModelConsumer, Owner, Removal, Response, Status,
-    Stop, Table, Work,
+    Applied, Attachment, Bound, Deadline, Ending, Event, Lease, Life, Model, ModelConsumer, Owner, Removal, Response,
+    Status, Stop, Table, Work,
 };
 
 /// How long an ended consumer is remembered at least, in milliseconds.

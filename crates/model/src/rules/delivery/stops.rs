@@ -28,7 +28,11 @@ impl Model {
     /// When a lease ends that is stopped now. One without a deadline gets one.
     pub(super) fn stop_deadline(&self, id: ConsumerId, tag: Tag) -> Time {
         let lease = self.consumers[&id].leases[&tag];
-        if self.consumers[&id].has_deadline(lease) { lease.deadline } else { later(self.now.elapsed, self.lease_ms(id)) }
+        if self.consumers[&id].has_deadline(lease) {
+            lease.deadline
+        } else {
+            later(self.now.elapsed, self.lease_ms(id))
+        }
     }
 
     /// Stops a job, or changes what becomes of one that is stopping.
@@ -62,7 +66,8 @@ impl Model {
         let consumer = self.consumers.get(&id).filter(|it| it.queue.id == queue && !it.has_ended());
         let consumer = consumer.cloned().ok_or(ErrorCode::ConsumerEnded)?;
         let of = &self.destinations[&queue];
-        let is_temporary = of.queue.amqp.as_ref().is_some_and(|it| it.declaration.auto_delete) || of.queue.ends_with_group;
+        let is_temporary =
+            of.queue.amqp.as_ref().is_some_and(|it| it.declaration.auto_delete) || of.queue.ends_with_group;
         ensure(!is_temporary || of.messages.is_empty() || self.subscribed(queue) != [id], last_consumer_error())?;
         for tag in consumer.leases.keys() {
             let is_used_up = self.starts_once(queue) && *tag <= consumer.started;

@@ -12,7 +12,7 @@ use restante_proto::{Id, MessageId, Offset, Time};
 use crate::rules::destinations::capacity::Load;
 use crate::rules::sending::delays::NEVER;
 use crate::state::{Rest, later};
-use crate::{Owner, CancelledJob, Deadline, Delayed, Event, JobKey, Model, Place, Stored, WaitEnd, Work};
+use crate::{CancelledJob, Deadline, Delayed, Event, JobKey, Model, Owner, Place, Stored, WaitEnd, Work};
 
 /// The log of a kept job's queue, and its running number.
 type Key = (u64, u64);
@@ -79,7 +79,10 @@ impl Model {
         let stored = Stored { key, group, history, attempts, is_moved: true, failed_in, ..Stored::new(message) };
         self.destinations[&queue].queue.last_cancelled += 1;
         let number = self.destinations[&queue].queue.last_cancelled;
-        self.cancelled_jobs.put((self.log_of(queue), number), CancelledJob { stored, since: self.now, due, sender, follows_dependency });
+        self.cancelled_jobs.put(
+            (self.log_of(queue), number),
+            CancelledJob { stored, since: self.now, due, sender, follows_dependency },
+        );
         self.entry.to_review.insert(queue);
     }
 
@@ -147,7 +150,8 @@ impl Model {
         let ends_with_sender = self.cancelled_jobs[&key].sender.as_ref().is_some_and(|it| {
             self.is_deleted(it) || self.cancelled_below.get(&Owner::of(it)).is_some_and(|below| id < *below)
         });
-        if ends_with_sender || waiter.is_some_and(|it| it.progress().failed > 0 && it.wait.on_failure != OnFailure::Run)
+        if ends_with_sender
+            || waiter.is_some_and(|it| it.progress().failed > 0 && it.wait.on_failure != OnFailure::Run)
             || self.is_purged(queue, key)
             || (self.nodes.contains_key(&job) && self.is_superseded(job))
             || self.scheduled_for(queue).any(|it| it.stored.message.id == id)

@@ -187,7 +187,10 @@ impl QueueConsumer {
 
     /// Whether it counts as a consumer of its queue: it does not poll, and is neither cancelled nor ended. A lost one counts.
     pub fn is_subscribed(&self) -> bool {
-        self.attachment.is_pushed && !self.has_ended() && !self.is_disconnected && self.bound.is_none_or(|bound| !bound.is_cancelled)
+        self.attachment.is_pushed
+            && !self.has_ended()
+            && !self.is_disconnected
+            && self.bound.is_none_or(|bound| !bound.is_cancelled)
     }
 
     /// How long it has held leases without settling one. A bound consumer with credit does not count as stalled, because

@@ -191,7 +191,9 @@ impl Catalog {
         let annotation = queue.annotation(index, offset)?.unwrap_or_default().into_owned();
         let holder = self.holder_of(queue, offset);
         let state = match (holder, annotation.retry_at) {
-            (Some((id, tag)), _) if self.consumers.get(id).is_some_and(|it| it.pending_stop(tag) == Some(Stop::Cancel)) => {
+            (Some((id, tag)), _)
+                if self.consumers.get(id).is_some_and(|it| it.pending_stop(tag) == Some(Stop::Cancel)) =>
+            {
                 JobState::Cancelled
             }
             (Some(_), _) => JobState::InFlight,

@@ -16,8 +16,8 @@ use restante_proto::{Id, NamespaceId};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::permissions::{Owners, may_bind, may_use_alternate, policy};
-use super::targets::{Found, Target};
 use super::targets::Traced;
+use super::targets::{Found, Target};
 use crate::catalog::amqp::exchanges::{Exchange, StoredBinding, StoredExchange, binding_bytes};
 use crate::catalog::objects::Catalog;
 use crate::entry::actor::Principal;

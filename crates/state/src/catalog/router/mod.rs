@@ -23,4 +23,4 @@ pub(crate) use self::find::{
     Routed, crosses, crosses_to_bindings, for_dead_letter, for_exchange, for_topic, matches_binding,
 };
 pub(crate) use self::subscriptions::PublishChecks;
-pub(crate) use self::targets::{Traced, Found, Load, Route, Target, Verdict};
+pub(crate) use self::targets::{Found, Load, Route, Target, Traced, Verdict};

@@ -12,8 +12,8 @@ use restante_proto::security::permission::{Action, Delivery, DeliveryClass, Gran
 use rustc_hash::FxHashMap;
 
 use super::permissions::policy;
-use super::targets::{Found, Target};
 use super::targets::Traced;
+use super::targets::{Found, Target};
 use crate::catalog::destination::{Destination, Role};
 use crate::catalog::messaging::topics::{Feed, Matches, Policy, Subscribed};
 use crate::catalog::objects::Catalog;

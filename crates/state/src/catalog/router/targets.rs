@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use restante_proto::Name;
-use restante_proto::routing::Binding;
-use restante_proto::routing::dry_run::DryRunStatus;
 use restante_proto::limits::usage::{LimitScope, ShareExceeded};
 use restante_proto::messaging::sharing::WhenFull;
+use restante_proto::routing::Binding;
 use restante_proto::routing::RouteKind;
+use restante_proto::routing::dry_run::DryRunStatus;
 use restante_proto::routing::headers;
 use rustc_hash::FxHashSet;
 
@@ -16,8 +16,8 @@ use crate::catalog::amqp::lengths::Admission;
 use crate::catalog::destination::counted_bytes;
 use crate::catalog::messaging::topics::Policy;
 use crate::catalog::objects::Catalog;
-use crate::index::log::LogId;
 use crate::entry::actor::Principal;
+use crate::index::log::LogId;
 
 /// A route that has matched. It may be recorded several times, for example once for each owner, and the least status then applies.
 pub(crate) enum Traced {

@@ -1,9 +1,9 @@
 //! Routes a message for a dry run. It takes the same steps as a publish, records the routes that match, and changes nothing.
 
+use restante_proto::SendRejection;
 use restante_proto::routing::arguments::HeaderMatch;
 use restante_proto::routing::dry_run::DryRunStatus;
 use restante_proto::routing::{Arguments, ExchangeKind};
-use restante_proto::SendRejection;
 
 use super::bindings::{compared_arguments, has_header, matches_headers, matches_pattern};
 use super::find::{Crossing, Routed, add_bound, add_subscribed, through_bindings};

@@ -191,7 +191,11 @@ fn judge(
 /// Holds the copies of a message of `bytes` bytes to the storage limits. Unlike a publish, it does not read the messages that they
 /// would displace, and takes those to be just as large.
 fn admit(catalog: &Catalog, grants: &Grants, route: &mut Route, bytes: u64) -> Result<(), SendRejection> {
-    let displaces = |key: &u32| catalog.lacks_capacity(*key, bytes, 0) && catalog.can_free_capacity(*key, bytes, 0);
+    let displaces = |key: &u32| {
+        // A tiered message frees next to nothing.
+        let is_tiered = catalog.destinations.get(*key).tier().messages > 0;
+        catalog.lacks_capacity(*key, bytes, 0) && catalog.can_free_capacity(*key, bytes, 0) && !is_tiered
+    };
     let cost = counted_bytes(1, bytes);
     let copies = (route.recipients.len() + route.logs.len()) as u64;
     let mut budget = catalog.measured_budget(grants.namespace(), None);
