@@ -156,6 +156,11 @@ impl Rules {
         !self.is_before_0_4
     }
 
+    /// In 0.3, a leased job loses its expiry timer if UTC passes the end of its TTL and is then stepped back.
+    pub fn restores_expiry_timers(self) -> bool {
+        !self.is_before_0_4
+    }
+
     /// 0.3 treats the [control headers](restante_proto::job::headers) like any others.
     pub fn reads_control_headers(self) -> bool {
         !self.is_before_0_4

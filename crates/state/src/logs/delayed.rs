@@ -74,8 +74,9 @@ impl Logs<'_> {
                     _ => self.end_delayed(&delayed, ReleaseReason::Cancelled, emit)?,
                 }
             } else if let Some(route) = self.late_route(turn, &delayed, is_will)? {
-                // A nacked message is marked by its history.
-                let is_marked = !is_will && delayed.history.is_none() && self.was_due_at_restore(Id(message), was_due);
+                // A nacked or redriven message is marked by its history. A retried job that has an owner was never delivered.
+                let is_unseen = delayed.history.is_none() || delayed.owner.is_some();
+                let is_marked = !is_will && is_unseen && self.was_due_at_restore(Id(message), was_due);
                 let to = delayed.to;
                 self.deliver_along(delayed, &route, emit)?;
                 if is_marked {

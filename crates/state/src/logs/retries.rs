@@ -234,6 +234,9 @@ impl Logs<'_> {
         if expires_at.is_some_and(|deadline| deadline.remaining_ms(self.catalog.expiry_stamp()) <= 0) {
             return self.remove_first(key, found.first, found.last(), Some(ReleaseReason::Expired)).map(drop);
         }
+        if let Some(deadline) = expires_at.filter(|it| it.is_utc() && self.catalog.rules().restores_expiry_timers()) {
+            self.restore_expiry(found.span.run, deadline, (self.catalog.destinations.get(key).log_id(), found.first))?;
+        }
         if delay_ms == 0 {
             return self.make_ready(key, priority, found.offsets());
         }

@@ -87,6 +87,16 @@ impl Logs<'_> {
         Ok(())
     }
 
+    /// Schedules the expiry of a message that returns from a lease, unless its timer still has it. The timer may have fired during
+    /// the lease, before UTC was stepped back.
+    pub(super) fn restore_expiry(&mut self, message: MessageId, at: Deadline, slot: (LogId, u64)) -> io::Result<()> {
+        let timer = self.index.timers.get(expiry_key(at, message))?;
+        match timer.as_deref() {
+            Some(Timer::Expiry { slots, .. }) if slots.contains(&slot) => Ok(()),
+            _ => self.expire_later(message, at, vec![slot]),
+        }
+    }
+
     /// Reports the first timer of a kind, if it is due but the entry has left it.
     pub(super) fn report_overdue(&mut self, work: Work, kind: TimerKind) {
         if let Some(key) = self.index.timers.first_due(kind, self.catalog.stamp()) {
