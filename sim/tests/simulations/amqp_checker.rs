@@ -78,16 +78,15 @@ fn ack_follows_earlier_publishes() {
 const CLUSTER: &str = "seed 1\nclients 6\nprotocols native\nfeatures amqp\noperations 120\nelection-timeout default\n\
                        latency 1ms..2ms\ntick 2ms\nduration 8s";
 
-/// The times at which clients have read a `connection.close` for lack of a leader.
+/// Whether a client reads a `connection.close` for lack of a leader.
+fn is_release(observation: &Observation) -> bool {
+    let Observation::Amqp(_, event) = observation else { return false };
+    matches!(&**event, Received(0, Response::Close { text, .. }) if text.contains(&ErrorCode::NoLeader.to_string()))
+}
+
+/// The times of those closes.
 fn releases(history: &History) -> Vec<Duration> {
-    let reason = ErrorCode::NoLeader.to_string();
-    let is_release =
-        |event: &Event| matches!(event, Received(0, Response::Close { text, .. }) if text.contains(&reason));
-    let entries = history.entries.iter();
-    entries
-        .filter(|it| matches!(&it.observation, Observation::Amqp(_, event) if is_release(event)))
-        .map(|it| it.at)
-        .collect()
+    history.entries.iter().filter(|it| is_release(&it.observation)).map(|it| it.at).collect()
 }
 
 #[test]
@@ -98,8 +97,12 @@ fn server_that_is_cut_off_releases_its_clients() {
         let first = *releases(&history).first().expect("a client of that server");
         assert!(first < Duration::from_secs(6), "{fault}: {first:?}");
 
-        // With an earlier start of the fault, the same closes are late.
-        history.faults[0].during.start -= Duration::from_secs(2);
+        // Two seconds later, the same closes are too late.
+        history
+            .entries
+            .iter_mut()
+            .filter(|it| is_release(&it.observation))
+            .for_each(|it| it.at += Duration::from_secs(2));
         let found = check(&history, &text.parse().unwrap());
         assert!(found.iter().any(|it| it.text.contains("keeps its client")), "{fault}: {found:?}");
     }

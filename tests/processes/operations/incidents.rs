@@ -96,7 +96,7 @@ fn death_and_return_of_a_leader_are_shown_and_logged() {
     cluster.kill(dead);
     // Wait for the final headline. Until the followers notice that the leader is dead, the health view reports a
     // broken link instead.
-    let headline = format!("{name} is unreachable; one more failure stops the cluster");
+    let headline = format!("{name} is unreachable; one more failure stops the cluster; no work is stuck");
     let view = wait_for_view(&witness, "a new leader", |view| {
         view["headline"] == headline && view["problems"].as_array().is_some_and(|problems| problems.len() == 1)
     });

@@ -67,9 +67,13 @@ fn metrics_documentation_matches_endpoint() {
     api.post("/messages", json!({ "to": { "queue": "jobs" }, "payload": "{}", "headers": { "task": "mail" } }), 201);
     api.bodiless("POST", &crate::http::queues::lease(&crate::http::queues::receive(&api), "ack"), 200);
     assert_eq!(ask(&cluster.address(leader), "PUT", "/v1/exchanges/events", Some(r#"{"type": "topic"}"#)).status, 204);
+    // A full queue is a problem at once.
+    ask(&cluster.address(leader), "PUT", "/v1/queues/full", Some(r#"{"max_messages": 1}"#)).expect_status(201);
+    api.post("/messages", json!({ "to": { "queue": "full" }, "payload": "{}" }), 201);
     // A server declares its zone shortly after its start.
-    let declared = wait_for("a zone", || {
-        Some(families(&metrics_page(&cluster.address(leader)))).filter(|it| it.contains_key("restante_zone_voters"))
+    let declared = wait_for("a zone and a problem", || {
+        let declared = families(&metrics_page(&cluster.address(leader)));
+        ["restante_zone_voters", "restante_problems"].iter().all(|it| declared.contains_key(*it)).then_some(declared)
     });
     assert!(declared.len() > 30, "{declared:?}");
     let document =

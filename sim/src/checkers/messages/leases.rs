@@ -88,6 +88,7 @@ pub(in crate::checkers) fn check(audit: &Audit<'_>) -> Checked {
             }
             if let Some(Command::Operate { operation: Operation::DisconnectConsumer { consumer, .. }, .. }) =
                 command_of(step)
+                && step.events.iter().any(|event| matches!(event, Event::Responded { result: Ok(_), .. }))
             {
                 queues.values_mut().for_each(|queue| queue.shorten_leases(consumer, context.now_ms()));
             }
