@@ -254,6 +254,10 @@ impl Logs<'_> {
                 self.distribute(arrival, &Route { recipients: vec![key], ..Route::default() }, expires_at, emit)?;
             }
             (Some(key), Some(history)) if let Some(failures) = delayed.redriven => {
+                if history.dead_letter.is_some() && self.catalog.rules().keeps_cancelled_jobs() {
+                    // A dead letter that was cancelled and retried is not listed by its task, so a search must examine it.
+                    self.catalog.queue_mut(key)?.jobs.listed_from = None;
+                }
                 self.append_moved(key, arrival, History::clone(history), (failures, false))?;
             }
             (Some(key), Some(history)) => {
