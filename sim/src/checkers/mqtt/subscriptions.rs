@@ -249,7 +249,11 @@ impl<'a> Pair<'a> {
             let rejects = Options::of(subscription).qos > 0 && state.authorize(logged.actor, &to_reject).is_ok();
             (includes_parent, rejects) == (subscription.includes_parent, subscription.when_full == WhenFull::Reject)
         };
-        if !self.socket.states(request.sent.applied..=logged.position).any(has_settings) {
+        // A grant counts once it is acked, but a revocation only once the server has applied it.
+        let has_all = subscription.includes_parent
+            && (subscription.when_full == WhenFull::Reject || Options::of(subscription).qos == 0);
+        let from = request.sent.applied.min(if has_all { self.socket.applied_by(request.sent.at) } else { usize::MAX });
+        if !self.socket.states(from..=logged.position).any(has_settings) {
             let rule = "the settings of a subscription do not follow from the permissions";
             return Err(self.violation(Honest, logged.at, rule, brief(change)));
         }
