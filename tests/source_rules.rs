@@ -452,6 +452,7 @@ fn limits_reference_states_the_real_values() {
         ("Queues", count(limits::QUEUES_MAX)),
         ("Consumers of all queues", count(limits::CONSUMERS_MAX)),
         ("Leased messages", count(limits::IN_FLIGHT_MAX)),
+        ("Unacked messages of one AMQP", count(limits::BOUND_PREFETCH_MAX.into())),
         ("Lease from", format!("{} hours", limits::LEASE_MS_MAX / 3_600_000)),
         ("Priority", count(limits::PRIORITY_MAX.into())),
         ("Results of one", count(limits::RESULTS_MAX as u64)),

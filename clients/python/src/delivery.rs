@@ -299,7 +299,9 @@ impl Delivery {
         Ok(self.with_job(|_, held| {
             let mut place = held.lock();
             let mut completed = place.take().ok_or_else(already_settled)?.complete(result.0.payload().clone());
-            match (&mut completed).now_or_never() {
+            // A poll asks the server for a flush, so only the future of a result that is rejected at once is polled here.
+            let is_too_large = result.0.payload().len() > restante_proto::limits::JOB_RESULT_BYTES_MAX;
+            match is_too_large.then(|| (&mut completed).now_or_never()).flatten() {
                 Some(Err(AckAndSendError { error, job: Some(job), .. })) => {
                     *place = Some(*job);
                     Err(Failure::from(error))

@@ -10,7 +10,7 @@ use rand::RngExt as _;
 use restante_broker::buffered::{Input, Output};
 use restante_broker::metrics::amqp::Closed;
 use restante_broker::metrics::limits::Limit;
-use restante_broker::{BoundConnection, Broker, InputPermit, OutputPermits, Permit, SubmitError, Submitter};
+use restante_broker::{BoundConnection, Broker, InputPermit, OutputPermits, Permit, SubmitError, Submitter, finish};
 use restante_proto::routing::{QueueRules, RoutingAnswer, RoutingError, RoutingOutcome, RoutingQuery};
 use restante_proto::{ErrorCode, Name};
 use restante_runtime as runtime;
@@ -100,6 +100,10 @@ struct Driver<'a> {
     peer: &'a str,
     submitter: Submitter<'a>,
     calls: FuturesUnordered<BoxFuture<'a, (u16, Answered)>>,
+    /// The wait for room for a message that a quota blocks.
+    room: Option<BoxFuture<'a, ()>>,
+    /// What the pipeline was last told about lingering acks.
+    lingers_acks: bool,
     input_permit: InputPermit<'a>,
     output_permits: OutputPermits,
     /// When the client last showed that it is alive, and when output last made progress.
@@ -122,6 +126,8 @@ impl<'a> Driver<'a> {
             peer,
             submitter: Submitter::new(accepted.connection.pipeline()),
             calls: FuturesUnordered::new(),
+            room: None,
+            lingers_acks: false,
             input_permit: InputPermit::new(accepted.caller.broker()),
             output_permits: OutputPermits::default(),
             last_heard: now,
@@ -175,6 +181,7 @@ impl<'a> Driver<'a> {
                     break;
                 },
                 Some((channel, answered)) = self.calls.next() => self.on_answered(channel, answered),
+                () = finish(&mut self.room) => self.session.on_room(),
                 () = self.input_permit.granted() => self.last_heard = runtime::now(),
                 written = output.write(self.session.output()), if writes => {
                     self.last_written = runtime::now();
@@ -206,7 +213,7 @@ impl<'a> Driver<'a> {
             }
         }
         // A wait for capacity that is no longer polled would hold up other connections.
-        drop((self.submitter, self.calls, self.input_permit));
+        drop((self.submitter, self.calls, self.room, self.input_permit));
         // The client may declare its exclusive queues again as soon as it has the last frame.
         let _ = runtime::timeout(CLOSE_TIMEOUT + broker.request_allowance(), self.accepted.connection.close()).await;
     }
@@ -225,6 +232,19 @@ impl<'a> Driver<'a> {
 
     /// Starts the session's commands and calls.
     fn submit(&mut self) {
+        let connection = &self.accepted.connection;
+        self.session.allow_many_leases(|| connection.allows_many_leases());
+        let lingers_acks = !self.session.awaits_commit();
+        if std::mem::replace(&mut self.lingers_acks, lingers_acks) != lingers_acks {
+            connection.pipeline().set_lingers_acks(lingers_acks);
+        }
+        match self.session.awaits_room() {
+            Some((message, reason)) if self.room.is_none() => {
+                self.room = Some(Box::pin(connection.wait_for_room(message.clone(), reason.clone())))
+            }
+            Some(_) => {}
+            None => self.room = None,
+        }
         self.submitter.submit(self.session.take_acks(), || self.session.take_commands());
         for (channel, call) in self.session.take_calls() {
             let accepted = self.accepted;

@@ -264,6 +264,7 @@ async fn open(
     let caller = broker.authenticate(presented).await?;
     let permit = caller.count_connection()?;
     let pipeline = caller.open_pipeline(None)?;
+    pipeline.set_lingers_acks(true);
     let settings = broker.settings();
     let requested = match connect.protocol {
         Protocol::V500 => expiry_ms(connect.properties.session_expiry_interval.unwrap_or(0)),

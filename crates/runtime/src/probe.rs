@@ -327,6 +327,16 @@ probes! {
     PresenceCursorUnavailable,
     /// A command overtook the sends of its connection that wait under backpressure.
     CommandOvertookSends,
+    /// Only the pages of a run that hold the wanted messages were read from a message segment.
+    RunReadInPart,
+    /// The ack of a job stayed in the open batch, because nothing waits for it.
+    QueueAckLingered,
+    /// A receive that waits for a job was woken, or has reached its deadline.
+    ReceiveWoken,
+    /// The local state had no room for the message of a blocked publisher, so it was not logged again.
+    BlockedPublisherKeptWaiting,
+    /// The local state had room for the message of a blocked publisher.
+    BlockedPublisherResumed,
     /// A password was verified again, because it had been set while it was being hashed.
     PasswordSetDuringLogin,
     /// A request timed out before its publish ack.

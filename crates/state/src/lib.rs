@@ -41,6 +41,7 @@ pub use apply::batches::required_level;
 pub use catalog::accounting::activity::{ClosedIntervals, OpenInterval, SampleKey};
 pub use catalog::security::access::TokenUse;
 pub use catalog::servers::ServerEntry;
+pub use catalog::waiting::PromisedRoom;
 pub use checkpoint::digest::DigestProgress;
 pub use checkpoint::load::LoadError;
 pub use checkpoint::restore::{

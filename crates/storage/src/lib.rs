@@ -19,7 +19,7 @@ pub mod wal;
 
 pub use ballast::{BALLAST_FILE, Ballast};
 pub use checkpoint::{
-    BLOCK_BYTES, Checkpoint, CheckpointCursor, CheckpointSettings, CheckpointUsage, Chunk, ChunkRecords,
+    BLOCK_BYTES, Checkpoint, CheckpointCursor, CheckpointSettings, CheckpointUsage, Chunk, ChunkRecords, PageChecksums,
     SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError, is_message_segment, is_sorted_file,
 };
 pub use directory::{

@@ -87,6 +87,7 @@ const LISTED: &[Probe] = &[
     explicit(Explicit::CheckpointWritten),
     explicit(Explicit::CheckpointForFastRestart),
     explicit(Explicit::MessageSegmentRead),
+    explicit(Explicit::RunReadInPart),
     explicit(Explicit::MessageSegmentCompacted),
     explicit(Explicit::MessageSegmentRemoved),
     explicit(Explicit::SortedBlockRead),
@@ -152,6 +153,10 @@ const LISTED: &[Probe] = &[
     explicit(Explicit::ConsumerFenced),
     explicit(Explicit::ConsumerDetached),
     explicit(Explicit::StaleConsumerDetached),
+    explicit(Explicit::QueueAckLingered),
+    explicit(Explicit::ReceiveWoken),
+    explicit(Explicit::BlockedPublisherKeptWaiting),
+    explicit(Explicit::BlockedPublisherResumed),
     inferred("Redelivered", "client.received", r#""redelivered":true"#),
     inferred("ClientConnected", "client_connection", ""),
     // Assigned servers.

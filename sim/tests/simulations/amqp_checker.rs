@@ -97,12 +97,12 @@ fn server_that_is_cut_off_releases_its_clients() {
         let first = *releases(&history).first().expect("a client of that server");
         assert!(first < Duration::from_secs(6), "{fault}: {first:?}");
 
-        // Two seconds later, the same closes are too late.
+        // Four seconds later, the same closes are too late.
         history
             .entries
             .iter_mut()
             .filter(|it| is_release(&it.observation))
-            .for_each(|it| it.at += Duration::from_secs(2));
+            .for_each(|it| it.at += Duration::from_secs(4));
         let found = check(&history, &text.parse().unwrap());
         assert!(found.iter().any(|it| it.text.contains("keeps its client")), "{fault}: {found:?}");
     }

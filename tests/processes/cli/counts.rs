@@ -79,7 +79,7 @@ fn dry_run_shows_the_targets_and_the_nearest_misses() {
     cli("publish orders.eu first").ok();
     cli("exchange publish amq.topic --routing-key orders.eu --dry-run").fails(3, "would be rejected");
     let run = post(json!({ "exchange": "amq.topic", "routing_key": "orders.eu" })).expect_status(200);
-    assert_eq!([&run["rejection"], &run["targets"][0]["fate"]], ["queue_full", "blocks_publisher"]);
+    assert_eq!([&run["rejection"], &run["targets"][0]["outcome"]], ["queue_full", "blocks_publisher"]);
     assert!(cli("publish other --dry-run").ok().contains("unroutable"));
     cli("publish other --dry-run --mandatory").fails(3, "would be rejected");
     cli("publish other").fails(2, "TEXT");

@@ -13,15 +13,15 @@ use crate::support::http::ask;
 use crate::support::{Cluster, signal, wait_for};
 
 /// A connection with channel 1 open.
-struct Client {
+pub(super) struct Client {
     socket: TcpStream,
     input: BytesMut,
-    output: Encoder,
+    pub output: Encoder,
 }
 
 impl Client {
     /// Returns `None` if the server refuses the connection.
-    fn connect(address: &str, heartbeat: u16) -> Option<Self> {
+    pub fn connect(address: &str, heartbeat: u16) -> Option<Self> {
         use connection::AMQPMethod::{Open, OpenOk, StartOk, TuneOk};
         let socket = TcpStream::connect(address).ok()?;
         socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
@@ -39,7 +39,7 @@ impl Client {
         Some(client)
     }
 
-    fn flush(&mut self) {
+    pub fn flush(&mut self) {
         self.socket.write_all(&self.output.bytes.split()).unwrap();
     }
 
@@ -62,11 +62,11 @@ impl Client {
         }
     }
 
-    fn next(&mut self) -> AMQPClass {
+    pub fn next(&mut self) -> AMQPClass {
         self.read(|frame| if let Frame::Method(method) = frame { Some(method) } else { None })
     }
 
-    fn call(&mut self, channel: u16, method: AMQPClass) -> AMQPClass {
+    pub fn call(&mut self, channel: u16, method: AMQPClass) -> AMQPClass {
         self.output.method(channel, method);
         self.next()
     }
@@ -80,7 +80,7 @@ impl Client {
         self.flush();
     }
 
-    fn consume(&mut self) {
+    pub fn consume(&mut self) {
         self.call(1, AMQPClass::Basic(Basic::Consume(basic::Consume { queue: "jobs".into(), ..Default::default() })));
     }
 

@@ -1400,7 +1400,7 @@ export interface components {
          * @description What would happen to the copy for one target.
          * @enum {string}
          */
-        DryRunFate: "blocks_publisher" | "skipped_full" | "skipped_share" | "suspended" | "dead_lettered" | "delivered" | "retained";
+        DryRunOutcome: "blocks_publisher" | "skipped_full" | "skipped_share" | "suspended" | "dead_lettered" | "delivered" | "retained";
         /** @description Where a route leads. */
         DryRunPlace: {
             /** @description Its kind. */
@@ -1472,10 +1472,10 @@ export interface components {
             /** @description The target. */
             place: components["schemas"]["DryRunPlace"];
             /** @description What would happen to its copy. */
-            fate: components["schemas"]["DryRunFate"];
+            outcome: components["schemas"]["DryRunOutcome"];
             /** @description Whether it is an offline MQTT session, or a shared subscription whose members are all offline. */
             offline: boolean;
-            /** @description Describes the fate for a person. */
+            /** @description Describes the outcome for a person. */
             text: string;
         };
         /** @description A histogram of durations. */

@@ -96,7 +96,8 @@ export class Worker {
     const weights = new Map(Object.entries(options.weights ?? {}));
 
     const label = { ...transport.platform.label(), name };
-    this.#query = { ...label, lease_ms: leaseMs, shares_process: entries.length > 1, confirms_stops: true };
+    const shares_process = entries.length > 1;
+    this.#query = { ...label, lease_ms: leaseMs, shares_process, confirms_stops: true, linger_acks: true };
     const policyOf = (lease: Lease) => extension.policyOf?.(lease) ?? NO_POLICY;
     const changed = () => this.#advance();
     const failed = (error: unknown) => {

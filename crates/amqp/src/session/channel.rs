@@ -2,6 +2,7 @@
 //!
 //! A channel executes its methods one after the other. Publishes and acks do not wait for their results. Any other method
 //! starts once those before it are committed, and holds back the channel until it has its answer. Other channels go on.
+//! Only a `basic.get` starts while acks are not committed yet, so that they share its log entry. Its answer waits for them.
 
 use std::collections::VecDeque;
 
@@ -46,6 +47,8 @@ pub(super) enum Wait {
     Broker(Subject, Then),
     /// The commit of its settlements, after which it sends this reply.
     Commit(Option<AMQPClass>),
+    /// The commit of the acks before a `basic.get`, after which it sends this answer.
+    Fetched(Get, Answer),
 }
 
 /// What a channel does once the broker has answered.
@@ -54,7 +57,16 @@ pub(super) enum Then {
     Reply(Option<Success>),
     Publish(Message),
     Consume(Subscription),
-    Get { queue: Name, no_ack: bool },
+    Get(Get),
+}
+
+/// A `basic.get`.
+#[derive(Debug)]
+pub(super) struct Get {
+    pub queue: Name,
+    pub no_ack: bool,
+    /// Whether it has started before the earlier acks were committed. Those may free a message, so an empty answer does not count.
+    pub is_early: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -156,7 +168,9 @@ impl Channel {
             _ if self.wait.is_some() || matches!(self.phase, Phase::Closing(_)) => false,
             Step::Publish(_) => true,
             Step::Method(AMQPClass::Channel(channel::AMQPMethod::Close(_))) => self.unanswered == 0,
-            Step::Method(AMQPClass::Basic(basic::AMQPMethod::Get(_))) if !shared.has_room_for_messages() => false,
+            Step::Method(AMQPClass::Basic(basic::AMQPMethod::Get(_))) => {
+                shared.has_room_for_messages() && self.unanswered == 0 && self.deliveries.has_only_acks_left(shared)
+            }
             Step::Method(_) => step.is_settlement() || self.is_committed(shared),
         }
     }
@@ -309,7 +323,7 @@ impl Channel {
             (Err(error), _) => self.fail(shared, subject.failure(shared, &error).during(self.method)),
             (Ok(answer), Then::Reply(success)) => self.reply_after_commit(success.map(|it| it.method(&answer))),
             (Ok(answer), Then::Consume(subscription)) => self.attach(shared, subscription, &answer),
-            (Ok(answer), Then::Get { queue, no_ack }) => self.deliveries.on_fetched(shared, &queue, no_ack, answer),
+            (Ok(answer), Then::Get(get)) => self.wait = Some(Box::new(Wait::Fetched(get, answer))),
             (Ok(_), Then::Publish(message)) if self.phase == Phase::Open => self.on_exchange_found(shared, message),
             (Ok(_), Then::Publish(_)) => {}
         }
@@ -321,11 +335,27 @@ impl Channel {
     }
 
     fn finish_wait(&mut self, shared: &mut Shared) -> bool {
-        let is_over = matches!(self.wait.as_deref(), Some(Wait::Commit(_))) && self.is_committed(shared);
-        if is_over && let Some(Wait::Commit(Some(reply))) = self.wait.take().map(|wait| *wait) {
-            self.send(shared, reply);
+        if self.wait.is_none() || self.awaits_answer() || !self.is_committed(shared) {
+            return false;
         }
-        is_over
+        match self.wait.take().map(|wait| *wait) {
+            Some(Wait::Commit(Some(reply))) => self.send(shared, reply),
+            Some(Wait::Fetched(get, Answer::Done)) if get.is_early => self.get(shared, get.queue, get.no_ack),
+            Some(Wait::Fetched(get, answer)) => self.deliveries.on_fetched(shared, &get.queue, get.no_ack, answer),
+            _ => {}
+        }
+        true
+    }
+
+    /// Whether the channel waits for the broker to answer a call.
+    pub fn awaits_answer(&self) -> bool {
+        matches!(self.wait.as_deref(), Some(Wait::Broker(..)))
+    }
+
+    /// Starts a `basic.get`.
+    pub fn get(&mut self, shared: &mut Shared, queue: Name, no_ack: bool) {
+        let get = Get { queue: queue.clone(), no_ack, is_early: !self.is_committed(shared) };
+        self.call(shared, Call::Get(queue.clone()), Subject::queue(&queue), Then::Get(get));
     }
 
     /// Closes the channel, or the whole connection if the failure's code requires that.

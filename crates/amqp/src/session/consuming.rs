@@ -46,10 +46,7 @@ impl Channel {
             Method::Reject(it) => self.deliveries.settle(shared, it.delivery_tag, false, &rejection(it.requeue))?,
             Method::Consume(consume) => self.consume(shared, consume)?,
             Method::Cancel(cancel) => self.cancel(shared, cancel),
-            Method::Get(basic::Get { queue, no_ack }) => {
-                let queue = self.queue_name(&queue)?;
-                self.call(shared, Call::Get(queue.clone()), Subject::queue(&queue), Then::Get { queue, no_ack });
-            }
+            Method::Get(basic::Get { queue, no_ack }) => self.get(shared, self.queue_name(&queue)?, no_ack),
             Method::Qos(qos) => {
                 self.deliveries.set_limit(shared, qos.prefetch_count, qos.global);
                 self.reply_after_commit(Some(AMQPClass::Basic(Method::QosOk(basic::QosOk {}))));

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use amq_protocol::protocol::{AMQPClass, basic};
 use amq_protocol::types::ShortString;
 use bytes::Bytes;
+use restante_proto::limits::{BOUND_PREFETCH_MAX, RETURNED_AT_ONCE_MAX};
 use restante_proto::queue::{Nack, Settlement, Tags};
 use restante_proto::wire::client::DeliveryRun;
 use restante_proto::{ConsumerId, Name, Tag};
@@ -21,8 +22,11 @@ use super::{Answer, Fetched, Shared};
 use crate::failure::{Code, Failure};
 use crate::message::Stored;
 
-/// The prefetch of a consumer without a limit. It leaves most of a queue's leases to other consumers.
-const UNLIMITED_PREFETCH: u32 = 16_384;
+/// The prefetch of a consumer without a limit follows its unacked messages in steps of this size. It stays one to two steps ahead,
+/// so that what the client has not read yet remains in the queue for other consumers.
+const UNLIMITED_PREFETCH_STEP: u32 = 8192;
+/// A method that settles more deliveries than this takes one commit for each this many, so that no log entry takes long.
+const SETTLED_PER_COMMIT_MAX: usize = 4096;
 /// The prefetch of a consumer that does not ack. It only has to cover the commit of this server's acks.
 const NO_ACK_PREFETCH: u32 = 2048;
 /// Above every tag that a consumer reaches.
@@ -56,6 +60,8 @@ struct Limits {
     per_channel: Option<u32>,
     /// Number of unacked messages of all consumers.
     used: u32,
+    /// Whether the prefetch of a consumer without a limit grows. Below feature level 4, it would take all leases of its queue.
+    grows: bool,
 }
 
 impl Limits {
@@ -67,7 +73,9 @@ impl Limits {
     fn prefetch(&self, no_ack: bool, unacked: u32) -> u32 {
         let left = self.per_channel.map(|limit| limit.saturating_sub(self.used - unacked).max(1));
         let limit = left.into_iter().chain(self.per_consumer).min();
-        if no_ack { NO_ACK_PREFETCH } else { limit.unwrap_or(UNLIMITED_PREFETCH) }
+        let steps = 2 + if self.grows { unacked / UNLIMITED_PREFETCH_STEP } else { 0 };
+        let unlimited = (steps * UNLIMITED_PREFETCH_STEP).min(BOUND_PREFETCH_MAX);
+        if no_ack { NO_ACK_PREFETCH } else { limit.unwrap_or(unlimited) }
     }
 }
 
@@ -89,12 +97,18 @@ pub(super) struct Deliveries {
     pub last_publish: u64,
     /// The held settlements in order, each with the sequence of the publish that it waits for.
     held: VecDeque<(u64, (ConsumerId, Tag), Settlement)>,
+    /// Number of settlements that count against [`SETTLED_PER_COMMIT_MAX`].
+    settled: usize,
     limits: Limits,
+    /// Whether the unacked messages of a consumer have passed a multiple of [`UNLIMITED_PREFETCH_STEP`].
+    has_passed_step: bool,
     /// The paused consumers in the order of their turns, and the one that was resumed last.
     paused: VecDeque<ConsumerId>,
     resumed: Option<ConsumerId>,
     /// The consumers for which the client has asked for something that may not be committed yet.
     uncommitted: BTreeSet<ConsumerId>,
+    /// Whether that includes a nack.
+    has_uncommitted_nack: bool,
     /// Number of consumers that were removed here, but whose end is not committed yet.
     detaching: usize,
 }
@@ -125,8 +139,14 @@ impl Deliveries {
 
     /// Whether the client's acks, limits and cancellations so far are committed.
     pub fn is_committed(&mut self, shared: &Shared) -> bool {
+        self.has_only_acks_left(shared) && self.uncommitted.is_empty()
+    }
+
+    /// Like [`Self::is_committed`], but acks only have to be submitted.
+    pub fn has_only_acks_left(&mut self, shared: &Shared) -> bool {
         self.uncommitted.retain(|id| !shared.consumers.is_settled(*id));
-        self.uncommitted.is_empty() && self.detaching == 0 && !self.has_held()
+        self.has_uncommitted_nack &= !self.uncommitted.is_empty();
+        !self.has_uncommitted_nack && self.detaching == 0 && !self.has_held()
     }
 
     pub fn on_leased(&mut self, shared: &mut Shared, id: ConsumerId, runs: &[(Tag, DeliveryRun)], contents: &[Bytes]) {
@@ -160,6 +180,7 @@ impl Deliveries {
                 } else {
                     self.unacked.insert(self.last_tag, (id, lease));
                     consumer.unacked += 1;
+                    self.has_passed_step |= consumer.unacked.is_multiple_of(UNLIMITED_PREFETCH_STEP);
                     self.limits.used += 1;
                 }
             }
@@ -204,6 +225,9 @@ impl Deliveries {
         if last.is_none() && !is_all {
             return Err(Failure::new(Code::PreconditionFailed, format_args!("unknown delivery tag {tag}")));
         }
+        if !self.has_held() {
+            self.settled = 0;
+        }
         while multiple && let Some(first) = self.unacked.first_entry().filter(|first| is_all || *first.key() < tag) {
             let lease = first.remove();
             self.settle_or_hold(shared, lease, how);
@@ -214,7 +238,7 @@ impl Deliveries {
 
     fn settle_or_hold(&mut self, shared: &mut Shared, lease: (ConsumerId, Tag), how: &Settlement) {
         let publish = self.last_publish.max(shared.last_without_confirm);
-        if self.has_held() || shared.awaits_outcome(publish) {
+        if self.has_held() || self.settled >= SETTLED_PER_COMMIT_MAX || shared.awaits_outcome(publish) {
             self.held.push_back((publish, lease, how.clone()));
         } else {
             self.settle_lease(shared, lease, how);
@@ -227,7 +251,12 @@ impl Deliveries {
 
     /// Passes on the held settlements that no longer have to wait.
     pub fn release_held(&mut self, shared: &mut Shared) {
-        while self.held.front().is_some_and(|(publish, ..)| !shared.awaits_outcome(*publish))
+        if self.settled >= SETTLED_PER_COMMIT_MAX && self.uncommitted.iter().all(|id| shared.consumers.is_settled(*id))
+        {
+            self.settled = 0;
+        }
+        while self.settled < SETTLED_PER_COMMIT_MAX
+            && self.held.front().is_some_and(|(publish, ..)| !shared.awaits_outcome(*publish))
             && let Some((_, lease, how)) = self.held.pop_front()
         {
             self.settle_lease(shared, lease, &how);
@@ -247,8 +276,11 @@ impl Deliveries {
 
     fn settle_lease(&mut self, shared: &mut Shared, (id, lease): (ConsumerId, Tag), how: &Settlement) {
         shared.consumers.settle(id, lease, how.clone());
+        self.settled += 1;
+        self.has_uncommitted_nack |= *how != Settlement::Ack;
         self.uncommitted.insert(id);
         let Some(consumer) = self.consumers.get_mut(&id) else { return };
+        self.has_passed_step |= consumer.unacked.is_multiple_of(UNLIMITED_PREFETCH_STEP);
         consumer.unacked -= 1;
         self.limits.used -= 1;
         if consumer.is_cancelled && consumer.unacked == 0 {
@@ -282,7 +314,9 @@ impl Deliveries {
 
     /// Shares the channel's limit among its consumers, and resumes a paused one. Returns whether another waits for a commit.
     pub fn adjust_prefetch(&mut self, shared: &mut Shared) -> bool {
-        if self.limits.per_channel.is_some() {
+        self.has_passed_step |=
+            std::mem::replace(&mut self.limits.grows, shared.allows_many_leases) != self.limits.grows;
+        if std::mem::take(&mut self.has_passed_step) || self.limits.per_channel.is_some() {
             self.apply_limits(shared);
         }
         let has_room = self.is_active && shared.ending.is_none() && !self.limits.is_reached();
@@ -339,7 +373,15 @@ impl Deliveries {
     }
 
     /// Ends all consumers, and gives back all unacked messages.
+    ///
+    /// A detach returns its consumer's leases in one entry. If there are many, they are first held as nacks; call it again after those.
     pub fn close(&mut self, shared: &mut Shared) {
+        if self.unacked.len() > RETURNED_AT_ONCE_MAX as usize {
+            self.consumers.iter_mut().for_each(|(id, consumer)| consumer.pause(shared, *id));
+            let unacked = std::mem::take(&mut self.unacked).into_values();
+            self.held.extend(unacked.map(|lease| (0, lease, Settlement::Nack(Nack::Release))));
+            return self.release_held(shared);
+        }
         for lease in std::mem::take(&mut self.unacked).into_values() {
             if !self.consumers.contains_key(&lease.0) {
                 self.settle_lease(shared, lease, &Settlement::Nack(Nack::Release));

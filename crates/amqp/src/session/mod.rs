@@ -29,9 +29,9 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use restante_broker::metrics::amqp::Counts;
-use restante_broker::{ConsumerEvent, Consumers, Publisher, SessionEvent};
+use restante_broker::{ConsumerEvent, Consumers, OutgoingMessage, Publisher, SessionEvent};
 use restante_proto::routing::{ConnectionId, RoutingChange, RoutingError};
-use restante_proto::wire::client::{Delivery, Reply};
+use restante_proto::wire::client::{Delivery, Reply, SendFailure};
 use restante_proto::{ConsumerId, ErrorCode, Name, RequestId, Tag, limits};
 use restante_runtime::Instant;
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -140,6 +140,8 @@ struct Shared {
     /// Number of publishes that wait for a [`Call::FindExchange`]. Input waits too, so that no ack passes them.
     lookups: usize,
     consumers: Consumers,
+    /// See [`AmqpSession::allow_many_leases`].
+    allows_many_leases: bool,
     /// The channel of each consumer that is attaching, and of each that is attached.
     attaching: FxHashMap<RequestId, u16>,
     attached: FxHashMap<ConsumerId, u16>,
@@ -196,6 +198,7 @@ impl AmqpSession {
         let shared = Shared {
             output: Encoder::new(terms.negotiated.frame_max),
             delivered_bytes: 0,
+            allows_many_leases: false,
             publisher: Publisher::new(terms.connection, limits::PRODUCER_IN_FLIGHT_DEFAULT as usize),
             consumers: Consumers::new(terms.server.clone(), random.random()),
             last_without_confirm: 0,
@@ -410,6 +413,31 @@ impl AmqpSession {
             };
             self.send(method);
         }
+    }
+
+    /// Whether a method or the end of the connection may be waiting for acks to be committed, which then must not linger.
+    pub fn awaits_commit(&self) -> bool {
+        let mut busy = self.busy.iter().filter_map(|number| self.channels.get(number));
+        self.shared.ending.is_some() || busy.any(|channel| !channel.awaits_answer())
+    }
+
+    /// Lets consumers without a limit hold up to a million messages, once `is_allowed` says that the cluster supports it.
+    pub fn allow_many_leases(&mut self, is_allowed: impl FnOnce() -> bool) {
+        if !self.shared.allows_many_leases && is_allowed() {
+            self.shared.allows_many_leases = true;
+            self.channels.values_mut().for_each(|channel| channel.mark_busy(&mut self.busy));
+            self.advance_channels();
+        }
+    }
+
+    /// The message that a quota blocks, and the reason. Call [`Self::on_room`] once the broker has room for it.
+    pub fn awaits_room(&self) -> Option<(&OutgoingMessage, &SendFailure)> {
+        self.shared.publisher.awaits_room().zip(self.shared.publisher.blocked())
+    }
+
+    /// Lets the blocked message be sent again.
+    pub fn on_room(&mut self) {
+        self.shared.publisher.on_room();
     }
 
     /// Takes the commands of consumers. They may overtake the waiting publishes, and so get through under backpressure.

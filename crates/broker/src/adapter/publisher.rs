@@ -13,11 +13,13 @@ use crate::message::{OutgoingMessage, leading_run};
 
 /// Delay before sends that have failed without an outcome are submitted again.
 const RESEND_DELAY: Duration = Duration::from_millis(100);
-/// The delay grows to this multiple while a quota blocks the same send, because each attempt is written to the log.
+/// The delay grows to this multiple if a quota blocks the same send again, although the local state had room for it.
 const BLOCKED_DELAY_FACTOR_MAX: u32 = 10;
 /// A blocked message waits one more [`RESEND_DELAY`] for each this many bytes.
 const BLOCKED_BYTES_PER_DELAY: usize = 128 << 10;
-/// The number of messages in flight below which only a quota reduces it.
+/// The first delay after a send for which its log entry had no budget left. It doubles up to [`RESEND_DELAY`] while none succeeds.
+const BUSY_DELAY_MIN: Duration = Duration::from_millis(3);
+/// The number of messages in flight below which only a quota or the budget of entries reduces it.
 const WINDOW_MIN: usize = 16;
 /// The usual size of a send command without its content, in bytes.
 const COMMAND_BYTES: usize = 64;
@@ -31,6 +33,39 @@ pub struct Published<T> {
     pub token: T,
     /// Whether and where it is stored.
     pub outcome: SendOutcome,
+}
+
+/// A limit on the messages in flight. It shrinks with each pause, because the sends after a failed one are logged in vain.
+#[derive(Debug, Clone, Copy)]
+struct Window {
+    size: usize,
+    /// Number of outcomes since `size` has changed.
+    outcomes: usize,
+    /// Whether it grows by one for each `size` outcomes, instead of for each outcome. The budget of an entry is the same for the
+    /// next one, so doubling the window would exceed it again at once.
+    grows_slowly: bool,
+}
+
+impl Window {
+    fn new(size: usize, grows_slowly: bool) -> Self {
+        Self { size, outcomes: 0, grows_slowly }
+    }
+
+    fn on_outcome(&mut self) {
+        self.outcomes += 1;
+        if !self.grows_slowly || self.outcomes >= self.size {
+            *self = Self::new(self.size.saturating_add(1), self.grows_slowly);
+        }
+    }
+}
+
+/// Why nothing is submitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Pause {
+    /// A send has failed. With `is_blocked`, it waits for room after this time.
+    Until { at: Instant, is_blocked: bool },
+    /// A quota blocks the first message.
+    ForRoom,
 }
 
 /// Numbers messages, groups them into runs, and reports each one's outcome once and in order. `T` is what the adapter needs to
@@ -53,15 +88,14 @@ pub struct Publisher<T> {
     submitted: usize,
     bytes: usize,
     in_flight_max: usize,
-    /// A further limit, and `confirmed` when it was set. It halves with each pause, because the sends after a failed one are
-    /// logged in vain, and grows by one with each outcome.
-    window: (usize, u64),
-    /// The end of the pause after a failed send. Nothing is submitted until then.
-    resend_at: Option<Instant>,
+    window: Window,
+    pause: Option<Pause>,
+    /// Number of outcomes in the last reply. It is about what one log entry has taken.
+    last_outcomes: usize,
     /// The highest sequence that has failed.
     last_failed: u64,
-    /// How often a quota has blocked the first of `messages`.
-    blocked_attempts: u32,
+    /// How often the first of `messages` has failed.
+    failed_attempts: u32,
     /// These two are boxed, so that idle connections do not pay for their size.
     blocked: Option<Box<SendFailure>>,
     denial: Option<Box<ErrorCode>>,
@@ -80,10 +114,11 @@ impl<T> Publisher<T> {
             submitted: 0,
             bytes: 0,
             in_flight_max,
-            window: (usize::MAX, 0),
-            resend_at: None,
+            window: Window::new(usize::MAX, false),
+            pause: None,
+            last_outcomes: 0,
             last_failed: 0,
-            blocked_attempts: 0,
+            failed_attempts: 0,
             blocked: None,
             denial: None,
         }
@@ -143,8 +178,7 @@ impl<T> Publisher<T> {
 
     /// The number of messages that may be in flight.
     fn window(&self) -> usize {
-        let (size, since) = self.window;
-        size.saturating_add(self.confirmed.saturating_sub(since) as usize).min(self.in_flight_max)
+        self.window.size.min(self.in_flight_max)
     }
 
     /// Appends the commands for the messages that may be submitted now.
@@ -155,7 +189,7 @@ impl<T> Publisher<T> {
     /// Like [`Self::submit`], for only the first `count` of [`Self::messages`].
     pub fn submit_first(&mut self, count: usize, commands: &mut Vec<Bytes>) {
         let end = count.min(self.len()).min(self.window());
-        if self.resend_at.is_some() || self.submitted >= end {
+        if self.pause.is_some() || self.submitted >= end {
             return;
         }
         let messages = &self.messages.make_contiguous()[..end];
@@ -185,6 +219,7 @@ impl<T> Publisher<T> {
         match reply {
             Reply::PublishAcks { first, outcomes, .. } => {
                 self.first_outcome = first.0;
+                self.last_outcomes = outcomes.iter().map(|run| run.count as usize).sum();
                 self.outcomes = outcomes.into();
             }
             Reply::SendDenied { user, permission, .. } => {
@@ -206,20 +241,31 @@ impl<T> Publisher<T> {
         if sequence <= self.confirmed {
             return;
         }
-        let delay = match reason {
-            // The next log entry has a new budget.
-            SendFailure::Unavailable(ErrorCode::Busy) => RESEND_DELAY / 32,
-            SendFailure::Blocked(_) if self.resend_at.is_none() => {
-                self.blocked_attempts = (self.blocked_attempts + 1).min(BLOCKED_DELAY_FACTOR_MAX);
-                let for_size = self.messages.front().map_or(0, |it| it.content.len() / BLOCKED_BYTES_PER_DELAY);
-                RESEND_DELAY * (self.blocked_attempts + for_size as u32)
-            }
-            _ => RESEND_DELAY,
-        };
-        self.resend_at.get_or_insert(now + delay);
+        if self.pause.is_none() {
+            self.start_pause(&reason, now);
+        }
         if matches!(reason, SendFailure::Blocked(_) | SendFailure::Unavailable(ErrorCode::DiskFull)) {
             self.blocked = Some(Box::new(reason));
         }
+    }
+
+    fn start_pause(&mut self, reason: &SendFailure, now: Instant) {
+        self.failed_attempts = self.failed_attempts.saturating_add(1);
+        let (delay, window) = match reason {
+            // The next log entry has a new budget, which takes about as many messages as this one did.
+            SendFailure::Unavailable(ErrorCode::Busy) => {
+                let delay = BUSY_DELAY_MIN.saturating_mul(2_u32.saturating_pow(self.failed_attempts - 1));
+                (delay.min(RESEND_DELAY), Window::new(self.last_outcomes.min(self.window() / 2).max(1), true))
+            }
+            SendFailure::Blocked(_) => {
+                let for_size = self.messages.front().map_or(0, |it| it.content.len() / BLOCKED_BYTES_PER_DELAY);
+                let factor = self.failed_attempts.min(BLOCKED_DELAY_FACTOR_MAX) + for_size as u32;
+                (RESEND_DELAY * factor, Window::new(1, false))
+            }
+            _ => (RESEND_DELAY, Window::new(self.window().div_ceil(2).max(WINDOW_MIN), false)),
+        };
+        self.window = window;
+        self.pause = Some(Pause::Until { at: now + delay, is_blocked: matches!(reason, SendFailure::Blocked(_)) });
     }
 
     /// Takes the first message, if its outcome has arrived.
@@ -238,7 +284,8 @@ impl<T> Publisher<T> {
         self.bytes -= message.memory_bytes();
         self.confirmed += 1;
         self.submitted = self.submitted.saturating_sub(1);
-        self.blocked_attempts = 0;
+        self.failed_attempts = 0;
+        self.window.on_outcome();
         if !self.is_deferred() {
             self.blocked = None;
         }
@@ -247,16 +294,29 @@ impl<T> Publisher<T> {
 
     /// When [`Self::advance`] must be called at the latest.
     pub fn deadline(&self) -> Option<Instant> {
-        self.resend_at
+        if let Some(Pause::Until { at, .. }) = self.pause { Some(at) } else { None }
     }
 
-    /// Ends a pause whose time is over, so that the messages without an outcome are submitted again.
+    /// Ends a pause whose time is over, so that the messages without an outcome are submitted again, or
+    /// [wait for room](Self::awaits_room).
     pub fn advance(&mut self, now: Instant) {
-        if self.resend_at.take_if(|at| *at <= now).is_some() {
-            let size = if self.blocked_attempts > 0 { 1 } else { self.window().div_ceil(2).max(WINDOW_MIN) };
-            self.window = (size, self.confirmed);
+        if let Some(Pause::Until { at, is_blocked }) = self.pause
+            && at <= now
+        {
+            self.pause = (is_blocked && !self.is_empty()).then_some(Pause::ForRoom);
             self.submitted = 0;
         }
+    }
+
+    /// The message that a quota blocks. It is submitted again only after [`Self::on_room`], which the adapter must call once
+    /// [`BoundConnection::wait_for_room`](crate::BoundConnection::wait_for_room) has returned.
+    pub fn awaits_room(&self) -> Option<&OutgoingMessage> {
+        self.messages.front().filter(|_| self.pause == Some(Pause::ForRoom))
+    }
+
+    /// Ends the wait for room.
+    pub fn on_room(&mut self) {
+        self.pause.take_if(|pause| *pause == Pause::ForRoom);
     }
 
     /// Gives up the messages without an outcome. Some may still be stored, so no message may be pushed afterwards.

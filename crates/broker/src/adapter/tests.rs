@@ -50,6 +50,10 @@ fn fail(publisher: &mut Publisher<u64>, sequence: u64, reason: SendFailure) -> O
 fn resend(publisher: &mut Publisher<u64>) -> Vec<(u64, u32)> {
     assert!(runs(publisher).is_empty(), "nothing is sent during the pause");
     publisher.advance(publisher.deadline().unwrap());
+    if publisher.awaits_room().is_some() {
+        assert!(runs(publisher).is_empty() && publisher.deadline().is_none(), "only room ends the wait");
+        publisher.on_room();
+    }
     runs(publisher)
 }
 
@@ -69,13 +73,33 @@ fn failed_send_is_repeated_with_the_later_ones_in_a_smaller_window() {
     let publisher = &mut publisher(100, 64);
     runs(publisher);
     ack(publisher, 1, 1);
-    fail(publisher, 2, SendFailure::Unavailable(ErrorCode::Busy));
+    fail(publisher, 2, SendFailure::Unavailable(ErrorCode::NoLeader));
     fail(publisher, 3, SendFailure::Gap { expected: Sequence(2) });
     assert!(publisher.is_deferred() && publisher.blocked().is_none());
     assert_eq!(resend(publisher), [(2, 32)]);
     fail(publisher, 2, SendFailure::TooManyInFlight { max_in_flight: 4 });
     assert_eq!(resend(publisher), [(2, 4)]);
     assert!(fail(publisher, 2, SendFailure::ProducerClosed).is_some());
+}
+
+/// A message to a thousand queues takes much of an entry's budget for fan-out. Those beyond the budget are logged in vain.
+#[test]
+fn publisher_logs_little_more_than_the_budget_of_each_entry_admits() {
+    const MESSAGES: u64 = 1000;
+    for admitted in [4, 40] {
+        let publisher = &mut publisher(MESSAGES, 100);
+        let mut logged = 0;
+        while !publisher.is_empty() {
+            publisher.deadline().into_iter().for_each(|deadline| publisher.advance(deadline));
+            let [(first, count)] = runs(publisher)[..] else { panic!("not one run") };
+            logged += u64::from(count);
+            ack(publisher, first, count.min(admitted));
+            if count > admitted {
+                fail(publisher, first + u64::from(admitted), SendFailure::Unavailable(ErrorCode::Busy));
+            }
+        }
+        assert!(logged < MESSAGES * 3 / 2, "{logged} messages were logged, with {admitted} in an entry");
+    }
 }
 
 /// Celery 5.7.0 publishes without confirms (recorded against RabbitMQ 4.2.5), so it would never learn of a rejection.

@@ -10,6 +10,7 @@ use restante_proto::routing::{
     RoutingError, RoutingOutcome, RoutingQuery,
 };
 use restante_proto::wire::client::Reply;
+use restante_proto::wire::client::SendFailure;
 use restante_proto::wire::frame;
 use restante_proto::{ErrorCode, Name, limits};
 use restante_runtime as runtime;
@@ -20,7 +21,10 @@ use crate::api::receiving::queues::Received;
 use crate::api::security::access::Request;
 use crate::api::security::caller::Caller;
 use crate::api::session::RequestSession;
+use crate::message::OutgoingMessage;
+use crate::metrics::counters::record_blocked;
 use crate::random::new_request_id;
+use crate::registry::author::Author;
 use crate::request_error::RequestError;
 
 /// The first and the longest delay before a request is repeated.
@@ -160,8 +164,15 @@ impl BoundConnection {
     }
 
     /// Applies a change. Applications repeat their declarations and bindings, some before every send, so one that exists already
-    /// is only read.
+    /// is only read. Either way it takes the round trips of one publish, unless the local state is out of date.
     pub async fn change(&self, change: RoutingChange) -> Result<RoutingOutcome, ErrorCode> {
+        if self.looks_new(&change).await {
+            match self.propose(change.clone()).await {
+                // The connection that has the queue may be dead.
+                Err(ErrorCode::Routing(error)) if matches!(*error, RoutingError::Locked { .. }) => {}
+                result => return result,
+            }
+        }
         let exists = match &change {
             RoutingChange::DeclareQueue { name, declaration } => {
                 self.catch_up().await?;
@@ -193,13 +204,30 @@ impl BoundConnection {
         if exists { Ok(RoutingOutcome::Done { existed: true }) } else { self.propose(change).await }
     }
 
+    /// Whether the local state lacks what `change` declares, and the change can be logged. The log then decides what it does, so
+    /// it needs no read barrier first.
+    async fn looks_new(&self, change: &RoutingChange) -> bool {
+        let is_missing = match change {
+            RoutingChange::DeclareQueue { name, .. } => matches!(self.queue(name).await, Ok(None)),
+            RoutingChange::DeclareExchange { name, .. } => !self.has_exchange(name),
+            RoutingChange::Bind(binding) => {
+                self.read_local(RoutingQuery::IsBound(binding.clone())).await == Ok(RoutingAnswer::IsBound(false))
+            }
+            _ => false,
+        };
+        is_missing && self.may_propose(change) && !self.session().lacks_space()
+    }
+
     /// Whether an equal declaration must be logged, so that its dead-letter or alternate exchange outlasts the earlier users.
     fn adds_declarer(&self, of: BindingTarget, change: &RoutingChange) -> bool {
         let session = self.session();
-        if !session.grants().is_ok_and(|grants| session.state().lacks_declarer(grants.actor(), &of)) {
-            return false;
-        }
-        // A user who may not create the object may still declare it as a read.
+        session.grants().is_ok_and(|grants| session.state().lacks_declarer(grants.actor(), &of))
+            && self.may_propose(change)
+    }
+
+    /// Whether the caller has the permissions to log `change`. A user who may not create an object may still declare it as a read.
+    fn may_propose(&self, change: &RoutingChange) -> bool {
+        let session = self.session();
         let command = Operation::Routing { connection: Some(self.id), change: Box::new(change.clone()) }.command(0);
         session.caller.check(Some(&session.node), Request::Command(&command, &[]), false).is_ok()
     }
@@ -272,17 +300,47 @@ impl BoundConnection {
     /// # Errors
     /// Like [`Self::use_queue`].
     pub async fn get(&self, queue: &Name) -> Result<Option<(Received, u64)>, ErrorCode> {
+        // Only an empty answer or an error needs a read barrier. It would also commit the last ack in an entry of its own.
         let session = self.session();
+        if session.caller.check(Some(&session.node), Request::ConsumeQueue(queue), false).is_ok()
+            && self.unlocked_queue(queue).await.is_ok()
+            && let Ok(Some(found)) = self.receive(queue).await
+        {
+            return Ok(Some(found));
+        }
         self.catch_up().await?;
         retry(|| session.authorize(Request::ConsumeQueue(queue))).await?;
         let before = self.unlocked_queue(queue).await?;
-        match retry(|| Box::pin(session.receive_bound(queue, self.id))).await? {
-            Some(received) => {
-                let remaining = self.queue(queue).await.ok().flatten().map_or(0, |after| after.messages);
-                Ok(Some((received, remaining)))
-            }
+        match self.receive(queue).await? {
             None => self.touch(queue, &before).await.map(|_| None),
+            found => Ok(found),
         }
+    }
+
+    /// Leases one message if the local state has any, and returns it with the number of those that remain.
+    async fn receive(&self, queue: &Name) -> Result<Option<(Received, u64)>, ErrorCode> {
+        let Some(received) = retry(|| Box::pin(self.session().receive_bound(queue, self.id))).await? else {
+            return Ok(None);
+        };
+        Ok(Some((received, self.queue(queue).await.ok().flatten().map_or(0, |after| after.messages))))
+    }
+
+    /// Waits until this server's state has room for a message that a quota has blocked, or the message would get another outcome.
+    /// Meanwhile the `reason` is counted once a second, so that the alerts and the status keep showing it. Cancel-safe.
+    pub async fn wait_for_room(&self, message: OutgoingMessage, reason: SendFailure) {
+        let session = self.session();
+        let Ok(grants) = session.grants() else { return };
+        let mut room = std::pin::pin!(session.node.registry.blocked.wait_for_room(grants.actor().clone(), message));
+        while runtime::timeout(std::time::Duration::from_secs(1), &mut room).await.is_err() {
+            if let SendFailure::Blocked(rejection) = &reason {
+                record_blocked(&session.node.replica.metrics, Author::new(grants.actor()).principal(), rejection);
+            }
+        }
+    }
+
+    /// Whether the cluster has the feature level at which a consumer can hold a million leases.
+    pub fn allows_many_leases(&self) -> bool {
+        self.session().node.replica.check_feature_level(restante_proto::FeatureLevel::V0_4).is_ok()
     }
 
     /// Ends the connection, and waits until its leases are returned and its exclusive queues are deleted.

@@ -710,8 +710,13 @@ impl RequestSession {
             }
         }
         let can_forward = registry.batcher.can_forward();
+        let needs_review = registry.lingering.needs_review();
         registry.wake();
         drop(registry);
+        if needs_review {
+            let state = self.state();
+            self.node.registry.lock().review_new_acks(&state);
+        }
         // At the in-flight limit, the forwarder is woken when an earlier batch is applied.
         if can_forward {
             self.node.registry.forward.notify_one();

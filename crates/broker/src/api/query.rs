@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use restante_calendar::Calendar;
 use restante_proto::messaging::retention::Start;
+use restante_proto::messaging::sharing::Address;
 use restante_proto::monitoring::overview::Details;
 use restante_proto::request::command::Command;
 use restante_proto::request::operation::{Operation, Outcome};
@@ -14,7 +15,7 @@ use restante_proto::security::access::AccessQuery;
 use restante_proto::security::auth::AuthFailure;
 use restante_proto::security::permission::Grants;
 use restante_proto::wire::client::{Delivery, DeliveryRun};
-use restante_proto::{ErrorCode, FeatureLevel, MessageId, RequestId, Time, limits};
+use restante_proto::{ErrorCode, FeatureLevel, MessageId, Name, RequestId, Time, limits};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Instant, Probe};
 use restante_state::{PendingRun, Response, Scan, StateMachine};
@@ -200,8 +201,8 @@ impl RequestSession {
             self.node.replica.check_feature_level(FeatureLevel::V0_3).map_err(RequestError::Rejected)?;
         }
         self.wait_for_unfinished_work().await?;
-        if let Query::Job { id, .. } = query {
-            self.wait_for_end(&query, id, deadline).await?;
+        if let Query::Job { queue, id, .. } = &query {
+            self.wait_for_end(&query, (queue, *id), deadline).await?;
         }
         loop {
             if matches!(query, Query::Read { .. }) && !self.must_answer(deadline) {
@@ -267,13 +268,21 @@ impl RequestSession {
     }
 
     /// Waits until the job `id` of `query` has ended, or the query must be answered.
-    async fn wait_for_end(&self, query: &Query, id: MessageId, deadline: Instant) -> Result<(), RequestError> {
+    async fn wait_for_end(
+        &self,
+        query: &Query,
+        (queue, id): (&Name, MessageId),
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
         while !self.must_answer(deadline) {
             let grants = self.grants()?;
-            let change = {
+            let (change, _reader) = {
                 let state = self.state();
                 match answer_from(&state, &grants, query, Time(0), 0) {
-                    Ok(Ok((Answer::Job(job), _))) if !job.state.has_ended() => self.next_change(id),
+                    Ok(Ok((Answer::Job(job), _))) if !job.state.has_ended() => {
+                        let queue = state.id_of(self.namespace(), &Address::Queue(queue.clone()));
+                        (self.next_change(id), queue.map(|queue| self.node.registry.add_result_reader(queue, &state)))
+                    }
                     Ok(_) => break,
                     Err(error) => {
                         ReadFailure::record_query(&self.node.replica.store, &state, &error);

@@ -1,4 +1,7 @@
 //! Loads the contents of runs from the checkpoint.
+//!
+//! A run is first read as a whole, and cached while it is in use. A queue that serves many groups or keys in turn has more runs in
+//! use than the cache holds. For those the loader keeps the checksums of their pages, and reads only the pages that it needs.
 
 use restante_proto::request::command::{DEFAULT_TASK, TASK};
 use std::io;
@@ -14,14 +17,18 @@ use restante_proto::wire::frame;
 use restante_proto::{MessageId, Offset, Tag};
 use restante_runtime as runtime;
 use restante_state::{Content, PendingRun, content_key};
-use restante_storage::Checkpoint;
+use restante_storage::{Checkpoint, PageChecksums};
 
 use crate::delivery::cache::RunCache;
 
 /// A cached run is evicted after one to two of these intervals without use.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
+/// Page checksums are small, and stay for this many times as long.
+const CHECKSUM_INTERVALS: u32 = 60;
+/// A run is read in part if that is at most one in this many of its bytes.
+const PART_DIVISOR: usize = 4;
 
-/// A run whose contents the checkpoint does not have. Either it was removed since the query that returned it, or the
+/// A run whose contents the checkpoint does not have. Either it was removed or compacted since the query that returned it, or the
 /// checkpoint is damaged. [`ReadFailure::check_removed`](super::failure::ReadFailure::check_removed) tells which.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MissingRun {
@@ -35,13 +42,17 @@ pub(crate) struct MissingRun {
 /// Reads the contents that are no longer in their log entries.
 pub(crate) struct ContentLoader {
     checkpoint: Checkpoint,
-    /// Never held during a read.
-    cache: Mutex<RunCache>,
+    /// These locks are never held during a read.
+    cache: Mutex<RunCache<Bytes>>,
+    checksums: Mutex<RunCache<Arc<PageChecksums>>>,
 }
 
 impl ContentLoader {
     pub fn new(checkpoint: Checkpoint, cache_bytes: u64) -> Self {
-        Self { checkpoint, cache: Mutex::new(RunCache::new(usize::try_from(cache_bytes).unwrap_or(usize::MAX))) }
+        let cache_bytes = usize::try_from(cache_bytes).unwrap_or(usize::MAX);
+        let checksum_bytes = cache_bytes / 4;
+        let cache = Mutex::new(RunCache::new(cache_bytes - checksum_bytes));
+        Self { checkpoint, cache, checksums: Mutex::new(RunCache::new(checksum_bytes)) }
     }
 
     /// Brings a run's contents into memory if that needs no I/O, and returns whether they are there. They may share a
@@ -84,11 +95,14 @@ impl ContentLoader {
         .await
     }
 
-    /// Empties the cache while it is not used. Never returns.
+    /// Empties the caches while they are not used. Never returns.
     pub async fn evict_unused(&self) {
         loop {
-            runtime::sleep(EVICTION_INTERVAL).await;
-            self.cache.lock().evict_unused();
+            for _ in 0..CHECKSUM_INTERVALS {
+                runtime::sleep(EVICTION_INTERVAL).await;
+                self.cache.lock().evict_unused();
+            }
+            self.checksums.lock().evict_unused();
         }
     }
 
@@ -107,6 +121,9 @@ impl ContentLoader {
             if !self.try_load_copy(pending) {
                 break;
             }
+        }
+        for parts in runs.chunk_by_mut(|a, b| stored(a).map(|it| it.0) == stored(b).map(|it| it.0)) {
+            self.read_pages(parts)?;
         }
         // A run comes in several parts if its messages are retained, or if only some of them are redelivered.
         let mut parts: Vec<_> = runs.iter_mut().filter_map(|pending| Some((stored(pending)?, pending))).collect();
@@ -135,6 +152,28 @@ impl ContentLoader {
                     _ => Bytes::copy_from_slice(&value),
                 };
                 self.cache.lock().insert(*run, whole);
+                if is_small_part(range, value.len()) {
+                    let checksums = Arc::new(PageChecksums::of(&value));
+                    self.checksums.lock().insert(*run, checksums);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads `parts` of one run without the rest, if they are small and the checksums of its pages are known. Blocks.
+    fn read_pages(&self, parts: &mut [PendingRun]) -> io::Result<()> {
+        let cover = |(run, a): (MessageId, Range<usize>), (_, b): (_, Range<usize>)| {
+            (run, a.start.min(b.start)..a.end.max(b.end))
+        };
+        let Some((run, covered)) = parts.iter().filter_map(stored).reduce(cover) else { return Ok(()) };
+        let checksums = self.checksums.lock().get(run).filter(|it| is_small_part(&covered, it.value_bytes()));
+        if let Some(checksums) = checksums
+            && let Some(bytes) = self.checkpoint.get_part(&content_key(run), &checksums, covered.clone())?
+        {
+            for ((_, range), pending) in parts.iter_mut().filter_map(|pending| Some((stored(pending)?, pending))) {
+                let wanted = &bytes[range.start - covered.start..range.end - covered.start];
+                pending.content = Content::Memory(Bytes::copy_from_slice(wanted));
             }
         }
         Ok(())
@@ -147,6 +186,10 @@ pub(crate) fn stored(pending: &PendingRun) -> Option<(MessageId, Range<usize>)> 
         Content::Memory(_) => None,
         Content::Stored { run, range } => Some((*run, range.clone())),
     }
+}
+
+fn is_small_part(range: &Range<usize>, run_bytes: usize) -> bool {
+    range.len() <= run_bytes / PART_DIVISOR
 }
 
 /// Whether `range` completes a run of several messages that has one recipient. A single message or a publish may be in
@@ -289,6 +332,17 @@ mod tests {
         assert_eq!(load(&loader, vec![part(8..10)]).await.unwrap(), b"89");
         let missing = loader.load(vec![part(8..10)]).await.unwrap().unwrap_err();
         assert_eq!(missing, MissingRun { run: RUN, offset: Offset(9), tag: Tag(0) });
+    }
+
+    #[tokio::test]
+    async fn run_that_has_left_the_cache_is_read_in_part_and_not_cached_again() {
+        let loader = loader();
+        assert_eq!(load(&loader, vec![part(0..1)]).await.unwrap(), b"0");
+        loader.cache.lock().remove(RUN);
+        assert_eq!(load(&loader, vec![part(1..2), part(2..3)]).await.unwrap(), b"12");
+        assert!(!loader.try_load(&mut part(3..4)), "it was read as a whole");
+        loader.checkpoint.flush(&[Change::Remove { key: content_key(RUN) }], b"").unwrap();
+        assert!(loader.load(vec![part(3..4)]).await.unwrap().is_err());
     }
 
     #[test]

@@ -39,7 +39,10 @@ impl MessageList<'_> {
             Self::Leases(consumer) => {
                 let status =
                     state.queue_consumer(consumer).map(|view| state.lease_status(view.principal, consumer, tag));
-                return Ok(status == Some(LeaseStatus::Leased));
+                if status != Some(LeaseStatus::Leased) {
+                    return Ok(false);
+                }
+                state.leased(consumer, tag, 1, usize::MAX)?
             }
             Self::Answer(grants, query) => {
                 return match state.answer(grants, query, state.time(), limits::READ_BYTES_MAX) {
@@ -49,7 +52,7 @@ impl MessageList<'_> {
                 };
             }
         };
-        Ok(runs.first().is_some_and(|run| run.deliveries.first.offset == offset))
+        Ok(runs.first().and_then(stored).is_some_and(|(listed, _)| listed == run))
     }
 }
 
@@ -77,7 +80,7 @@ impl ReadFailure {
         if state.has_failed() { Self::Permanent } else { Self::record(store, error) }
     }
 
-    /// Succeeds if a message without contents has left `list`, so that the caller can repeat its query. Otherwise
+    /// Succeeds if a message without contents has left `list` or was copied out of its run, so that the caller can repeat its query. Otherwise
     /// records damage to the checkpoint. `state` must be the locked state of `store`.
     pub fn check_removed(
         store: &StateStore,

@@ -51,10 +51,12 @@ use crate::replica::disk::LocalDisk;
 use crate::replica::leadership::Control;
 use crate::replica::objects::Objects;
 use crate::replication::apply::EffectRouter;
+use crate::replication::blocked::resume_blocked_publishers;
 use crate::replication::forwarder::run_forwarder;
 use crate::replication::proposer::{Proposer, run_proposer};
 use crate::replication::read_index::{ReadIndex, run_read_index};
 use crate::replication::relay::{RelayLinks, run_relay_links};
+use crate::replication::result_readers::announce_result_readers;
 use crate::replication::trims::run_trims;
 use crate::task::{AbortOnDrop, ExitSignal};
 
@@ -247,6 +249,8 @@ impl Node {
             exit.spawn_critical(install_admin_tokens(replica(), registry())),
             exit.spawn_critical(exchange_history(replica())),
             exit.spawn_critical(report_pollers(replica(), registry())),
+            exit.spawn_critical(announce_result_readers(replica(), registry())),
+            exit.spawn_critical(resume_blocked_publishers(replica(), registry())),
             exit.spawn_critical(run_compaction(replica())),
             exit.spawn_critical(watch_space(replica())),
             exit.spawn_critical(run_scrub(replica(), exit.clone())),
@@ -337,14 +341,17 @@ impl Node {
         self.replica.stop_raft().await;
     }
 
-    /// Shuts down gracefully: transfers leadership, redirects clients, and waits for them to disconnect.
+    /// Shuts down gracefully: transfers leadership, redirects clients, and waits for them to disconnect and for their acks to
+    /// be committed.
     pub async fn stop(&self) {
+        self.registry.flush();
         self.replica.step_down().await;
         self.registry.set_unavailable(Some(ErrorCode::Stopping));
         let disconnect = async {
             while self.registry.sessions() > 0 || self.registry.requests() > 0 {
                 runtime::sleep(Duration::from_millis(10)).await;
             }
+            self.registry.commit_lingering_acks().await;
         };
         let timeout = if self.registry.lock().holds_any() { BOUND_DISCONNECT_TIMEOUT } else { DISCONNECT_TIMEOUT };
         let _ = futures::future::join(runtime::timeout(timeout, disconnect), self.replica.announce_stop()).await;

@@ -182,6 +182,11 @@ async fn serve_stream(node: &Node, hello: &Hello, link: &mut PeerLink) -> io::Re
                     node.registry.pollers.receive(hello.name.clone(), decode_payload(&payload)?);
                     runtime::timeout(HANDSHAKE_TIMEOUT, link.writer.put(peer::POLLERS, &())).await?
                 }
+                peer::RESULTS_AWAITED => {
+                    let queues: Vec<restante_proto::Id> = decode_payload(&payload)?;
+                    node.registry.on_results_awaited(&queues, &node.replica.store.state_machine.lock());
+                    runtime::timeout(HANDSHAKE_TIMEOUT, link.writer.put(peer::RESULTS_AWAITED, &())).await?
+                }
                 peer::HISTORY => {
                     let response = answer_history_request(&node.replica, &decode_payload(&payload)?);
                     runtime::timeout(HANDSHAKE_TIMEOUT, link.writer.put(peer::HISTORY_REPLY, &response)).await?

@@ -79,7 +79,7 @@ impl AmqpMetrics {
     pub(crate) fn put(&self, page: &mut MetricsPage) {
         page.gauge("amqp_connections", "Open AMQP connections.", None, self.connections.get());
         page.gauge("amqp_channels", "Open AMQP channels.", None, self.channels.get());
-        let help = "AMQP connections whose publishes wait for a quota or for disk space.";
+        let help = "AMQP connections whose publishes wait for a quota, a full queue or disk space.";
         page.gauge("amqp_blocked_connections", help, None, self.blocked.get());
         page.counter("amqp_connects", "Accepted AMQP connections.", self.connects.get());
         page.counter("amqp_publishes", "Messages from AMQP clients.", self.publishes.get());

@@ -79,30 +79,7 @@ impl Counters {
             }
             Ok(SendOutcome::Rejected(reason)) | Err(SendFailure::Blocked(reason)) => {
                 add(&self.rejected, count.into());
-                match reason {
-                    SendRejection::InboxFull | SendRejection::NoCapacityForReceipt => metrics.hit(Limit::Inbox),
-                    SendRejection::Recipients(unreached) if unreached.full > 0 => metrics.hit(Limit::Inbox),
-                    SendRejection::TooManyScheduled { .. } => metrics.hit(Limit::Delayed),
-                    SendRejection::TooManyInboxes { .. } => metrics.hit(Limit::Fanout),
-                    SendRejection::QueueFull | SendRejection::LargerThanQueue => metrics.hit(Limit::Queue),
-                    SendRejection::SubscriberFull => metrics.hit(Limit::Subscriber),
-                    SendRejection::TooManyKeys { .. } => metrics.hit(Limit::Keys),
-                    SendRejection::TooManyLastValues { .. } => metrics.hit(Limit::Topics),
-                    SendRejection::StorageQuota { .. } => metrics.hit(Limit::NamespaceStorage),
-                    SendRejection::ShareExceeded(_) => metrics.hit(Limit::Share),
-                    SendRejection::LengthLimit => metrics.hit(Limit::QueueLength),
-                    SendRejection::NoSuchClient
-                    | SendRejection::NoSuchExchange
-                    | SendRejection::InternalExchange
-                    | SendRejection::PermissionDenied
-                    | SendRejection::PayloadTooLarge(_)
-                    | SendRejection::NoSuchQueue
-                    | SendRejection::NoSubscribers
-                    | SendRejection::Recipients(_)
-                    | SendRejection::KeyReused
-                    | SendRejection::Relation { .. }
-                    | SendRejection::DeliveryEnded(_) => {}
-                }
+                count_limit_hit(metrics, reason);
             }
             Err(failure) => {
                 add(&self.rejected, count.into());
@@ -165,6 +142,42 @@ fn limit_of(reason: &ErrorCode) -> Option<Limit> {
 /// Adds with a plain load and store, which is safe with a single writer.
 fn add(counter: &AtomicU64, by: u64) {
     counter.store(counter.load(Ordering::Relaxed) + by, Ordering::Relaxed);
+}
+
+/// Counts the limit that has rejected or blocked a send, if it was one.
+fn count_limit_hit(metrics: &Metrics, reason: &SendRejection) {
+    match reason {
+        SendRejection::InboxFull | SendRejection::NoCapacityForReceipt => metrics.hit(Limit::Inbox),
+        SendRejection::Recipients(unreached) if unreached.full > 0 => metrics.hit(Limit::Inbox),
+        SendRejection::TooManyScheduled { .. } => metrics.hit(Limit::Delayed),
+        SendRejection::TooManyInboxes { .. } => metrics.hit(Limit::Fanout),
+        SendRejection::QueueFull | SendRejection::LargerThanQueue => metrics.hit(Limit::Queue),
+        SendRejection::SubscriberFull => metrics.hit(Limit::Subscriber),
+        SendRejection::TooManyKeys { .. } => metrics.hit(Limit::Keys),
+        SendRejection::TooManyLastValues { .. } => metrics.hit(Limit::Topics),
+        SendRejection::StorageQuota { .. } => metrics.hit(Limit::NamespaceStorage),
+        SendRejection::ShareExceeded(_) => metrics.hit(Limit::Share),
+        SendRejection::LengthLimit => metrics.hit(Limit::QueueLength),
+        SendRejection::NoSuchClient
+        | SendRejection::NoSuchExchange
+        | SendRejection::InternalExchange
+        | SendRejection::PermissionDenied
+        | SendRejection::PayloadTooLarge(_)
+        | SendRejection::NoSuchQueue
+        | SendRejection::NoSubscribers
+        | SendRejection::Recipients(_)
+        | SendRejection::KeyReused
+        | SendRejection::Relation { .. }
+        | SendRejection::DeliveryEnded(_) => {}
+    }
+}
+
+/// Records that a send is still blocked, although it is not logged again.
+pub(crate) fn record_blocked(metrics: &Metrics, sender: restante_state::Principal, reason: &SendRejection) {
+    count_limit_hit(metrics, reason);
+    if let SendRejection::ShareExceeded(exceeded) = reason {
+        metrics.limits.record_rejected_sender(sender, *exceeded);
+    }
 }
 
 #[cfg(test)]

@@ -136,7 +136,9 @@ fn describe(step: &Step) -> String {
         Cause::AllBusy => of_queue("all consumers are busy"),
         Cause::ClusterPaused => of_queue("the cluster is paused since its restore"),
         Cause::QueuePaused => of_queue(&format!("the queue is paused{until}")),
-        Cause::Updating => of_queue("the queue is applying a purge, a pause or a new limit, and continues by itself"),
+        Cause::Updating => of_queue(
+            "the queue is applying a purge, a pause or a new limit, or taking back many messages, and continues by itself",
+        ),
         Cause::RateLimit => of_queue("the queue is at its rate limit"),
         Cause::ConcurrencyLimit => of_queue("the queue is at its concurrency limit"),
         Cause::ResultsLimit => of_queue("the queue's results have reached their limit"),
@@ -235,7 +237,10 @@ pub(crate) fn advice_for(step: &Step, commands: Commands<'_>) -> Vec<Advice> {
                 }),
                 on_job("If it hangs, end this attempt and keep the job", "requeue"),
                 disconnect(step, "If the worker itself hangs, take all of its jobs back, and restart it", commands),
-                Some(set("To end such attempts automatically, set a timeout", "--job-timeout DURATION")),
+                Some(set(
+                    "Unless the worker uses AMQP, a timeout ends such attempts automatically",
+                    "--job-timeout DURATION",
+                )),
             ]
         }
         Cause::Prefetched => {

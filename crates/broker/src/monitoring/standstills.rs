@@ -16,7 +16,7 @@ pub(super) fn severity(standstill: &Standstill) -> Severity {
 
 /// The problem of a standstill in `namespace`.
 pub(super) fn describe(mut standstill: Standstill, namespace: &Name) -> Problem {
-    // Whoever monitors the cluster sees this, and may not read jobs. So it omits what senders and workers have written.
+    // A user who monitors the cluster sees this, and may not read jobs. So it omits what senders and workers have written.
     if let Some(root) = &mut standstill.root {
         root.group = None;
         root.key = None;

@@ -157,15 +157,11 @@ impl RegistryState {
             Command::Confirm { .. } => {
                 return self.batcher.push_lingering(author, encoded, runtime::now() + BOOKKEEPING_LINGER);
             }
-            // A report that jobs have started shares an entry with their acks, unless the worker waits for its reply.
-            Command::Settle { consumer, started, ref settlements, prefetch: None, .. }
-                if self.is_consumer_of(consumer, principal) =>
-            {
-                let is_awaited = self.consumers.get_mut(&consumer).is_none_or(|it| it.is_start_awaited(started));
-                if settlements.is_empty() && !is_awaited {
-                    self.batcher.push_lingering(author, encoded, runtime::now() + LINGER);
-                    return self.add_route(ReplyTo::Pipeline(id), principal, command);
-                }
+            // The caller must review it once it can lock the state.
+            Command::Settle { consumer, .. } if self.may_settle_linger(id, principal, command) => {
+                self.batcher.push_lingering(author, encoded, runtime::now() + LINGER);
+                self.note_lingering(consumer);
+                return self.add_route(ReplyTo::Pipeline(id), principal, command);
             }
             _ => {}
         }

@@ -4,10 +4,10 @@
 //! it as lost once it has no connection for it. A consumer's key is its [`ConsumerLink::consumer`].
 
 use restante_proto::messaging::consumer::{Attached, ConsumerLink};
-use restante_proto::queue::{LeaseStatus, Tags};
+use restante_proto::queue::{LeaseStatus, PrefetchChange, Tags};
 use restante_proto::request::command::Command;
 use restante_proto::wire::client::Reply;
-use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Offset, RegistrationId, RequestId, Tag, limits};
+use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Offset, RegistrationId, RequestId, limits};
 use restante_state::Principal;
 use tokio::sync::oneshot;
 
@@ -36,6 +36,8 @@ pub(crate) struct LocalConsumer {
     pub receipt_range: Option<(Offset, Offset)>,
     /// Whether the worker has a job that it starts only once the cluster has recorded that.
     pub awaits_start: bool,
+    /// The revision of the last change of its prefetch that was batched.
+    prefetch_revision: u64,
 }
 
 impl LocalConsumer {
@@ -51,6 +53,7 @@ impl LocalConsumer {
             reserved: None,
             receipt_range: None,
             awaits_start: false,
+            prefetch_revision: 0,
         }
     }
 
@@ -60,10 +63,11 @@ impl LocalConsumer {
         self.receipt_range = Some((first, offset));
     }
 
-    /// Records the worker's report that it has `started` a tag. Returns whether it may be waiting for the reply:
-    /// to run that job, or to report the start of a later one.
-    pub fn is_start_awaited(&mut self, started: Tag) -> bool {
-        started.0.saturating_add(1) < self.next || std::mem::take(&mut self.awaits_start)
+    /// Records a change of the prefetch, and returns whether it is new. A client repeats it until it is durable, an adapter always.
+    pub fn is_new_prefetch(&mut self, change: PrefetchChange) -> bool {
+        let is_new = change.revision > self.prefetch_revision;
+        self.prefetch_revision = self.prefetch_revision.max(change.revision);
+        is_new
     }
 
     /// Whether an ack should skip lingering, because it unblocks the consumer or triggers a delivery receipt. An ack

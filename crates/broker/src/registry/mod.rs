@@ -14,11 +14,13 @@ pub(crate) mod accounting;
 pub(crate) mod author;
 pub(crate) mod backpressure;
 pub(crate) mod batcher;
+pub(crate) mod blocked;
 mod bound;
 pub(crate) mod commands;
 pub(crate) mod consumers;
 pub(crate) mod effects;
 mod failures;
+pub(crate) mod lingering;
 pub(crate) mod outbox;
 mod pace;
 pub(crate) mod pollers;
@@ -50,8 +52,10 @@ use crate::config::batch_limits::BatchLimits;
 use crate::pool::{FairPool, Turns};
 use crate::registry::author::{Author, ProducerKey};
 use crate::registry::batcher::Batcher;
+use crate::registry::blocked::BlockedPublishers;
 use crate::registry::consumers::LocalConsumer;
 use crate::registry::failures::FailureTracker;
+use crate::registry::lingering::LingeringAcks;
 use crate::registry::outbox::Outbox;
 use crate::registry::pollers::Pollers;
 use crate::registry::presence::PresenceJournal;
@@ -73,6 +77,9 @@ pub(crate) struct SessionRegistry {
     /// When `state` is also needed, take this lock first.
     pool: Mutex<ProducerPool>,
     pub pollers: Pollers,
+    pub blocked: BlockedPublishers,
+    /// Notified when a reader starts to wait for a result of a queue that is not announced.
+    pub result_reader_arrived: Notify,
     /// The memory of the relayed runs that sessions have not sent yet, in bytes.
     relayed_bytes: Arc<AtomicUsize>,
     /// Each request in progress outside a pipeline holds a clone.
@@ -105,6 +112,7 @@ pub(crate) struct SessionRegistry {
 pub(crate) struct RegistryState {
     /// Commands that are not yet applied.
     pub batcher: Batcher,
+    pub lingering: LingeringAcks,
     /// Backpressure starts when unapplied commands exceed this many bytes.
     pending_bytes_max: usize,
     server_name: Name,
@@ -159,6 +167,7 @@ impl SessionRegistry {
         let pollers = Pollers::new(server_name.clone());
         let state = RegistryState {
             batcher: Batcher::new(origin, batch_commands),
+            lingering: LingeringAcks::default(),
             pending_bytes_max,
             server_name,
             next_session: 1,
@@ -187,6 +196,8 @@ impl SessionRegistry {
             state: Mutex::new(state),
             pool: Mutex::default(),
             pollers,
+            blocked: BlockedPublishers::default(),
+            result_reader_arrived: Notify::new(),
             relayed_bytes: Arc::default(),
             request_guard: Arc::default(),
             forward,

@@ -149,6 +149,8 @@ pub(crate) struct Outbox {
     pub connection: Option<ConnectionId>,
     /// The session's commands that are not yet applied.
     pub pending: SessionPending,
+    /// Whether the acks of its queue consumers may linger.
+    pub lingers_acks: bool,
     /// Number of fetches in progress for the session's consumers.
     pub fetches: usize,
     /// Producers whose delivery receipts are routed here. One connection may send for many clients.

@@ -98,6 +98,7 @@ impl crate::raft::ApplyListener for EffectRouter {
         let mut registry = self.registry.lock();
         registry.forget_applied_routes();
         registry.follow_pause(state);
+        registry.review_lingering_acks(state);
         registry.batcher.time = state.time();
         registry.wake();
         let presence = registry.journal.applied(id.index);

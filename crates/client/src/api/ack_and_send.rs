@@ -98,6 +98,9 @@ impl Client {
 
 /// Resolves once an ack, nack or extension is durable. Dropping it does not cancel the operation.
 ///
+/// Awaiting it makes the server commit the ack at once. Otherwise an ack that holds nothing up waits for up to 5 ms, so that it
+/// shares the disk write of the next message.
+///
 /// It has no timeout. It fails with [`Error::LeaseEnded`] if the delivery had already ended, with [`Error::Forgotten`] if
 /// the cluster no longer knows the outcome, or with the error that shut the client down.
 #[derive(Debug)]
@@ -107,6 +110,14 @@ impl AckFuture {
     /// Wraps the response to an operation, or the error for which it was not queued.
     pub(super) fn new(queued: Result<ResponseFuture, Error>) -> Self {
         Self(queued.map_or_else(|error| Either::Right(ready(Err(error))), Either::Left))
+    }
+
+    /// Lets the server hold the ack for the next log entry, even while the future is polled.
+    pub(super) fn without_flush(mut self) -> Self {
+        if let Either::Left(response) = &mut self.0 {
+            response.requests_flush = false;
+        }
+        self
     }
 
     pub(super) fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Result<Response, Error>> {

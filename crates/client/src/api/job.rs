@@ -42,7 +42,9 @@ impl Source {
             state.notify_driver_of_settlements();
             token
         });
-        AckFuture::new(Ok(self.shared.response(token)))
+        let mut response = self.shared.response(token);
+        response.requests_flush = true;
+        AckFuture::new(Ok(response))
     }
 
     fn progress(&self, lease: LeaseId, progress: String) -> AckFuture {
@@ -520,6 +522,13 @@ pub struct AckAndSendFuture {
     outcome: AckFuture,
     /// Kept to be given back.
     job: Option<Job>,
+}
+
+impl AckAndSendFuture {
+    /// See [`AckFuture::without_flush`].
+    pub(super) fn without_flush(self) -> Self {
+        Self { outcome: self.outcome.without_flush(), ..self }
+    }
 }
 
 impl From<AckFuture> for AckAndSendFuture {

@@ -359,7 +359,11 @@ async fn handle<V: Into<Verdict>, E: Display>(handler: impl Future<Output = Resu
     };
     let Some(verdict) = supervise(handler, &job.context(), &slot).await else { return drop(job) };
     let may_wait_for_space = !matches!(verdict, Verdict::Ack | Verdict::Nack(_));
-    let finished = job.finish(verdict);
+    let finished = match verdict {
+        // Only the end of the worker waits for this future.
+        Verdict::Complete(result) => Either::Left(job.complete(result).without_flush()),
+        verdict => Either::Right(job.finish(verdict)),
+    };
     drop(slot);
     if may_wait_for_space {
         // Dropping an error retries its job.

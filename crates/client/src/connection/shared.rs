@@ -148,7 +148,7 @@ impl Shared {
 
     /// The future for a token of [`State::responses`].
     pub(crate) fn response(self: &Arc<Self>, token: Token) -> ResponseFuture {
-        ResponseFuture { shared: Arc::clone(self), token: Some(token) }
+        ResponseFuture { shared: Arc::clone(self), token: Some(token), requests_flush: false }
     }
 
     /// Ticks the session, takes the actions queued for the driver, and moves the observations to `observations`.
@@ -331,6 +331,8 @@ pub(crate) struct ResponseFuture {
     shared: Arc<Shared>,
     /// `None` once the future has completed.
     token: Option<Token>,
+    /// Whether the next poll tells the session that a settlement is awaited.
+    pub(crate) requests_flush: bool,
 }
 
 impl fmt::Debug for ResponseFuture {
@@ -344,7 +346,15 @@ impl Future for ResponseFuture {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Some(token) = self.token else { return Poll::Pending };
-        let polled = self.shared.with_lazy_time(|state, _| state.responses.poll(token, context));
+        let requests_flush = std::mem::take(&mut self.requests_flush);
+        let polled = self.shared.with_lazy_time(|state, _| {
+            let polled = state.responses.poll(token, context);
+            if requests_flush && polled.is_pending() {
+                state.session.await_settlement(token);
+                state.notify_driver_of_settlements();
+            }
+            polled
+        });
         if polled.is_ready() {
             self.token = None;
         }

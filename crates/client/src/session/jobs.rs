@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::consumers::Phase;
 use super::inbox::unpack;
@@ -14,7 +14,8 @@ use super::{
 };
 use crate::message::{Delivery, Interruption};
 use restante_proto::queue::{LeaseStatus, Nack, Settlement, Tags};
-use restante_proto::wire::client::DeliveryRun;
+use restante_proto::wire::client::{DeliveryRun, REQUEST_KIND, Request};
+use restante_proto::wire::frame;
 use restante_proto::{ConsumerId, ErrorCode, RequestId, Tag, limits};
 
 /// The leases of all queue consumers, including ended ones whose settlements have no outcome yet.
@@ -27,6 +28,10 @@ pub(super) struct Jobs {
     ready: VecDeque<ConsumerId>,
     /// Time spent within frames that the leases have not been told of.
     transfer_time: Duration,
+    /// The settlements whose outcomes the application is waiting for. They are never iterated.
+    pub(super) awaited: FxHashSet<Token>,
+    /// A `Flush` request must be sent, so that the server commits the acks without lingering.
+    wants_flush: bool,
 }
 
 /// Time spent within frames is passed on to the leases in steps of this length, so that a fast link costs no work.
@@ -217,9 +222,16 @@ impl ClientSession {
         self.change_leases(lease.consumer, |leases| leases.extend(now, lease.tag.0, lease_ms, token));
     }
 
-    /// Whether [`ClientSession::transmit`] has a `Settle` to send. If not, taking or settling a job needs no driver.
+    /// Records that the application waits for the outcome of the settlement with this token. A server lets acks linger otherwise.
+    pub fn await_settlement(&mut self, token: Token) {
+        // While another one is awaited, every `Settle` is followed by a flush already.
+        self.jobs.wants_flush |= self.jobs.awaited.is_empty();
+        self.jobs.awaited.insert(token);
+    }
+
+    /// Whether [`ClientSession::transmit`] has a `Settle` or its flush to send. If not, taking or settling a job needs no driver.
     pub fn has_settlements(&self) -> bool {
-        !self.jobs.ready.is_empty()
+        !self.jobs.ready.is_empty() || self.jobs.wants_flush
     }
 
     /// Changes the leases of a consumer, which may have ended, and does what the change has made due.
@@ -249,7 +261,7 @@ impl ClientSession {
 
     /// Appends the `Settle` commands that are due.
     pub(super) fn transmit_settlements(&mut self, now: Duration, out: &mut BytesMut) {
-        let Jobs { leases, settles, ready, .. } = &mut self.jobs;
+        let Jobs { leases, settles, ready, awaited, wants_flush, .. } = &mut self.jobs;
         while out.len() < TRANSMIT_BYTES
             && let Some(id) = ready.pop_front()
         {
@@ -262,7 +274,11 @@ impl ClientSession {
                     request_id
                 };
                 leases.transmit(now, id, &mut next_request_id, out);
+                *wants_flush |= !awaited.is_empty();
             }
+        }
+        if std::mem::take(wants_flush) {
+            frame::put(out, REQUEST_KIND, &Request::Flush, &[]);
         }
     }
 
@@ -358,6 +374,7 @@ impl ClientSession {
     /// Fails every settlement that has no outcome.
     pub(super) fn end_leases(&mut self, error: &Error) {
         self.jobs.ready.clear();
+        self.jobs.wants_flush = false;
         for mut leases in std::mem::take(&mut self.jobs.leases).into_values() {
             leases.end();
             answer_watches(&mut leases, &mut self.outputs);

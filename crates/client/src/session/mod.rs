@@ -197,7 +197,11 @@ impl ClientSession {
 
     /// Takes the next output.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.outputs.pop_front()
+        let output = self.outputs.pop_front();
+        if let Some(Output::Response { token, .. }) = &output {
+            self.jobs.awaited.remove(token);
+        }
+        output
     }
 
     /// Handles a received frame. If it breaks the protocol, drops the connection and returns the reason.

@@ -24,7 +24,15 @@ fn wait(messages: u64, steps: Vec<Step>) -> Wait {
 impl Model {
     pub(super) fn explain(&self, actor: &Actor, subject: &WhySubject) -> Result<Explanation, ErrorCode> {
         let counted = |of: &Destination, causes: BTreeMap<Cause, u64>| {
-            let step = |cause| Step::new(cause, Some(of.name.clone()));
+            // The name of a reply queue is shown only to those who may use it.
+            let is_hidden = restante_proto::routing::is_reply_queue(&of.name)
+                && of.role == crate::Role::Queue
+                && !(self.may_follow_jobs(actor, of)
+                    && self.check_exclusive_user(actor, &of.name).is_ok()
+                    && self.shows_all_jobs(actor, of));
+            let step = |cause| {
+                if is_hidden { Step::new(Cause::Hidden, None) } else { Step::new(cause, Some(of.name.clone())) }
+            };
             causes.into_iter().map(|(cause, messages)| wait(messages, vec![step(cause)])).collect()
         };
         let waits = match subject {
@@ -99,7 +107,9 @@ impl Model {
         match self.allowance(of) {
             _ if self.paused_at.is_some() => Cause::ClusterPaused,
             _ if self.is_paused(of) => Cause::QueuePaused,
-            _ if of.purge.is_some() || of.queue.is_collecting_slots() => Cause::Updating,
+            _ if of.purge.is_some() || of.queue.is_collecting_slots() || self.has_returning_consumer(of.id) => {
+                Cause::Updating
+            }
             (0, QueueLimit::Rate) => Cause::RateLimit,
             (0, QueueLimit::Concurrency) => Cause::ConcurrencyLimit,
             (0, QueueLimit::Results) => Cause::ResultsLimit,

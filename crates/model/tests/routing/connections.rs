@@ -3,7 +3,7 @@
 use restante_model::{Event, Response};
 use restante_proto::messaging::consumer::{Attach, ConsumerLabel, ConsumerSource, Transport};
 use restante_proto::messaging::sharing::{SendOptions, Target};
-use restante_proto::queue::{Nack, Settlement};
+use restante_proto::queue::{Nack, PrefetchChange, Settlement};
 use restante_proto::request::command::Command;
 use restante_proto::request::operation::Operation;
 use restante_proto::routing::RoutingChange::{
@@ -11,6 +11,7 @@ use restante_proto::routing::RoutingChange::{
 };
 use restante_proto::routing::{ConnectionId, QueueDeclaration, RoutingError, RoutingOutcome, Value};
 use restante_proto::{ConsumerId, Epoch, ErrorCode, IdBase, NamespaceId, SendOutcome, SendRejection, Tag, Time};
+use restante_state::WorkLimits;
 
 use crate::fixture::*;
 
@@ -366,4 +367,38 @@ fn queue_with_waiting_dead_letters_is_not_empty() {
     let (mut log, ..) = with_waiting_letter(false);
     let delete = DeleteQueue { name: name("q"), if_unused: false, if_empty: true };
     assert_eq!(log.change(None, delete), Err(RoutingError::NotEmpty.into()));
+}
+
+#[test]
+fn many_leases_survive_a_restart_and_return_in_order_within_the_budget() {
+    const LEASES: usize = 12;
+    let mut log = Log::upgraded();
+    log.state.set_work_limits(WorkLimits::capped_at(4));
+    log.model.work_limit = Some(4);
+    let connection = log.connect();
+    log.declare_queue("q", &[]);
+    let consumer = consume(&mut log, connection);
+    let prefetch = Some(PrefetchChange { revision: 1, prefetch: u32::MAX });
+    let request_id = log.request_id();
+    log.request(&Command::Settle { request_id, consumer, started: Tag(0), settlements: Vec::new(), prefetch }).unwrap();
+    // Leases that are granted at different times are stored apart.
+    for _ in 0..=LEASES {
+        fill(&mut log, connection, 1);
+        log.wait(1);
+    }
+    log.restart();
+    settle(&mut log, consumer, 1, Settlement::Ack);
+    log.restart();
+    assert_eq!(held(&log, consumer).len(), LEASES);
+
+    let other = log.connect();
+    let next = consume(&mut log, other);
+    log.change(None, CloseConnection(connection)).unwrap();
+    for left in [LEASES - 4, LEASES - 8] {
+        log.restart();
+        assert_eq!((held(&log, consumer).len(), held(&log, next).len()), (left, 0));
+        log.wait(1);
+    }
+    log.restart();
+    assert_eq!(held(&log, next), [(2, true), (3, true)]);
 }

@@ -1,6 +1,6 @@
 //! A dry run says where a publish would go.
 
-use restante_proto::routing::dry_run::{DryRun, DryRunFate, DryRunRequest, DryRunRoute, DryRunSource};
+use restante_proto::routing::dry_run::{DryRun, DryRunOutcome, DryRunRequest, DryRunRoute, DryRunSource};
 use restante_proto::routing::{
     Binding, ExchangeDeclaration, ExchangeKind, RoutingAnswer, RoutingChange, RoutingQuery, Value, headers,
 };
@@ -35,8 +35,12 @@ fn dry_run_predicts_the_publish_and_changes_nothing() {
     let run = dry_run(&log, "amq.fanout", "", &[]);
     assert_eq!(log.state.digest(), digest);
     assert_eq!(
-        Vec::from_iter(run.targets.iter().map(|it| (it.place.name.as_str(), it.fate))),
-        [("refusing", DryRunFate::SkippedFull), ("passing", DryRunFate::DeadLettered), ("open", DryRunFate::Delivered)]
+        Vec::from_iter(run.targets.iter().map(|it| (it.place.name.as_str(), it.outcome))),
+        [
+            ("refusing", DryRunOutcome::SkippedFull),
+            ("passing", DryRunOutcome::DeadLettered),
+            ("open", DryRunOutcome::Delivered)
+        ]
     );
     assert_eq!(log.publish(producer, "amq.fanout", "", "x"), Ok(SendOutcome::Reached { inboxes: 1, full: 2 }));
     assert_eq!(dry_run(&log, "missing", "", &[]).rejection, Some(SendRejection::NoSuchExchange));

@@ -145,8 +145,8 @@ pub const QUEUES_MAX: u64 = 1 << 20;
 pub const EXCLUSIVE_QUEUES_MAX: usize = 16_384;
 /// Maximum number of queue consumers in a shard. A sessionless receive counts as one while it holds leases.
 pub const CONSUMERS_MAX: u64 = 65_536;
-/// Maximum number of leased messages per queue.
-pub const IN_FLIGHT_MAX: u64 = 65_536;
+/// Maximum number of leased messages per queue. It exceeds [`BOUND_PREFETCH_MAX`], so one consumer cannot take all leases.
+pub const IN_FLIGHT_MAX: u64 = 1 << 21;
 /// Maximum number of named cursors in a shard.
 pub const CURSORS_MAX: u64 = 1 << 18;
 /// The highest priority of a message in a queue. The default, 0, is the lowest.
@@ -388,6 +388,10 @@ pub const JITTER_PERCENT_DEFAULT: u8 = 25;
 pub const MAX_BACKOFF_MS_DEFAULT: u64 = 5 * 60 * 1000;
 /// Maximum prefetch: the number of unacked deliveries that a consumer may hold.
 pub const PREFETCH_MAX: u32 = 65_536;
+/// Maximum number of unacked messages of an AMQP consumer. Celery holds each task with a countdown unacked until it is due.
+pub const BOUND_PREFETCH_MAX: u32 = 1 << 20;
+/// An AMQP consumer that ends with more unacked messages than this returns them over several log entries.
+pub const RETURNED_AT_ONCE_MAX: u32 = 16_384;
 /// Default prefetch of a consumer.
 pub const PREFETCH_DEFAULT: u32 = 1024;
 

@@ -273,7 +273,8 @@ pub struct PrefetchChange {
     /// Numbers the consumer's changes, starting at 1. One that is not above the last is ignored, so a delayed copy cannot
     /// undo a later change.
     pub revision: u64,
-    /// The new limit, capped at [`limits::PREFETCH_MAX`]. With 0, the consumer is given nothing.
+    /// The new limit, capped at [`limits::PREFETCH_MAX`], or for AMQP at [`limits::BOUND_PREFETCH_MAX`]. With 0, the consumer is
+    /// given nothing.
     pub prefetch: u32,
 }
 

@@ -69,6 +69,7 @@ impl Release {
             ("Command", "DeclareKey") | ("PeerRejection", "RemovedCertificate") => Self::V0_4,
             ("QueueSetting", "DefaultTask" | "UniquePerUser" | "DropOldestResults") => Self::V0_4,
             ("Sweep", "DeletedParkedLetters" | "DeletedCancelledJobs") | ("Slot", "Paused") => Self::V0_4,
+            ("Timer", "Compaction") => Self::V0_4,
             ("QueueSetting", "JobTimeoutMs" | "CancelledTtlMs") | ("JobAction", "requeue") => Self::V0_4,
             ("Operation", "PauseJobs" | "MuteProblem" | "DisconnectConsumer") => Self::V0_4,
             ("Query" | "Answer", "Why" | "Workers") => Self::V0_4,

@@ -143,7 +143,7 @@ pub fn shortened(text: &str) -> String {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-pub enum DryRunFate {
+pub enum DryRunOutcome {
     /// The target is full, so the publish is rejected, or its publisher waits.
     BlocksPublisher,
     /// The target is full, and is skipped.
@@ -164,7 +164,7 @@ pub enum DryRunFate {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DryRunTarget {
     /// What would happen to its copy.
-    pub fate: DryRunFate,
+    pub outcome: DryRunOutcome,
     /// The target.
     pub place: DryRunPlace,
     /// Whether it is an offline MQTT session, or a shared subscription whose members are all offline.
@@ -172,18 +172,18 @@ pub struct DryRunTarget {
 }
 
 impl DryRunTarget {
-    /// Describes the fate of its copy for a person.
+    /// Describes the outcome of its copy for a person.
     pub fn text(&self) -> &'static str {
-        match self.fate {
-            DryRunFate::BlocksPublisher => "full: the publish is rejected, and an AMQP publisher waits",
-            DryRunFate::SkippedFull if self.is_offline => "skipped: the session is offline, and is at its limit",
-            DryRunFate::SkippedFull => "skipped: it is full",
-            DryRunFate::SkippedShare => "skipped: its owner has used its share of the storage",
-            DryRunFate::Suspended => "skipped: its route is suspended",
-            DryRunFate::DeadLettered => "dead-lettered: the queue is at its length limit",
-            DryRunFate::Delivered if self.is_offline => "stored until the offline session returns",
-            DryRunFate::Delivered => "delivered",
-            DryRunFate::Retained => "retained",
+        match self.outcome {
+            DryRunOutcome::BlocksPublisher => "full: the publish is rejected, and an AMQP publisher waits",
+            DryRunOutcome::SkippedFull if self.is_offline => "skipped: the session is offline, and is at its limit",
+            DryRunOutcome::SkippedFull => "skipped: it is full",
+            DryRunOutcome::SkippedShare => "skipped: its owner has used its share of the storage",
+            DryRunOutcome::Suspended => "skipped: its route is suspended",
+            DryRunOutcome::DeadLettered => "dead-lettered: the queue is at its length limit",
+            DryRunOutcome::Delivered if self.is_offline => "stored until the offline session returns",
+            DryRunOutcome::Delivered => "delivered",
+            DryRunOutcome::Retained => "retained",
         }
     }
 }

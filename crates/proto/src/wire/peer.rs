@@ -94,6 +94,9 @@ pub const FINISH_INPUT_REPLY: u8 = 63;
 /// Frame kind of a list of [`PollerReport`]s, which replaces the sender's previous list, and of its empty reply. Any server
 /// accepts it on a [`Purpose::LeaderRequest`] connection.
 pub const POLLERS: u8 = 55;
+/// Frame kind of a list of the [`Id`]s of queues for whose results readers wait at the sender, and of its empty reply. Any server
+/// accepts it on a [`Purpose::LeaderRequest`] connection. It exists since release 0.4.
+pub const RESULTS_AWAITED: u8 = 64;
 /// Frame kind of a [`RelayRun`], followed by the list of its [`RelayRecipient`]s at the receiving server.
 pub const RELAY: u8 = 56;
 

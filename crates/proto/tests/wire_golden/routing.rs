@@ -176,7 +176,7 @@ fn dry_runs() {
     let answer = DryRun {
         rejection: Some(restante_proto::SendRejection::QueueFull),
         is_unroutable: false,
-        targets: vec![DryRunTarget { fate: DryRunFate::Delivered, place: place.clone(), is_offline: true }],
+        targets: vec![DryRunTarget { outcome: DryRunOutcome::Delivered, place: place.clone(), is_offline: true }],
         more_targets: 2,
         hidden_targets: Some(3),
         routes: vec![route(DryRunStatus::Followed)],

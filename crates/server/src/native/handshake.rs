@@ -60,6 +60,8 @@ pub(crate) async fn serve_client(
         ) => return reject(&mut writer, error_code).await,
         Err(reason) => return Box::pin(serve_status_only(&caller, reader, writer, versions, reason)).await,
     };
+    // An older client does not ask for a flush when it waits for the ack of a job.
+    pipeline.set_lingers_acks(writer.reader >= proto::Release::V0_4);
     let ended = tokio::select! {
         biased;
         ended = write_events(&pipeline, writer, versions) => ended,

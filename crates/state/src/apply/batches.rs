@@ -66,6 +66,7 @@ pub(crate) fn apply_batches(
     routing::remove_orphans(logs);
     accounts::close_empty(logs, effect)?;
     logs.wake_for_letters()?;
+    logs.compact_runs()?;
     logs.report_changes(effect);
     Ok(())
 }

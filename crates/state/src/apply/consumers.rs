@@ -6,7 +6,9 @@ use std::ops::Range;
 use rangemap::RangeMap;
 use restante_proto::job::dependencies::JobRef;
 use restante_proto::limits::usage::Resource;
-use restante_proto::limits::{CLOSED_GRACE_MS, CONSUMERS_MAX, LEASE_MS_MAX, PREFETCH_MAX, SHORT_ERROR_BYTES};
+use restante_proto::limits::{
+    BOUND_PREFETCH_MAX, CLOSED_GRACE_MS, CONSUMERS_MAX, LEASE_MS_MAX, PREFETCH_MAX, SHORT_ERROR_BYTES,
+};
 use restante_proto::messaging::consumer::{Attach, Attached, ConsumerLabel};
 use restante_proto::queue::controls::last_consumer_error;
 use restante_proto::queue::{LeaseStatus, Nack, PrefetchChange, Settlement, Tags, check_lease};
@@ -16,7 +18,8 @@ use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, NamespaceId, Tag, Time};
 use super::budget;
 use crate::catalog::attachment::{Admission, Attachment};
 use crate::catalog::queuing::consumers::tags_of;
-use crate::catalog::queuing::consumers::{BoundTo, Lease, Life, QueueConsumer, Taken};
+use crate::catalog::queuing::consumers::{BoundTo, Life, QueueConsumer, Taken};
+use crate::catalog::queuing::leases::{Lease, Leases};
 use crate::catalog::queuing::watch::LeaseWatch;
 use crate::entry::actor::Principal;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
@@ -147,7 +150,7 @@ fn new_consumer(
         has_shared_lapse: false,
         last_tag: 0,
         started: 0,
-        leases: RangeMap::new(),
+        leases: Leases::default(),
         held: 0,
         check_at: None,
         progress_at: logs.catalog.time,
@@ -157,6 +160,7 @@ fn new_consumer(
         build: None,
         bound,
         is_disconnected: false,
+        has_lease_pages: false,
         watch: LeaseWatch::default(),
     };
     Ok((key, Taken::new(context.id, consumer)))
@@ -195,10 +199,11 @@ pub(super) fn settle(
     if let Some(PrefetchChange { revision, prefetch }) = prefetch
         && revision > taken.consumer.prefetch_revision
     {
+        let prefetch_max = if logs.may_hold_many(&taken.consumer) { BOUND_PREFETCH_MAX } else { PREFETCH_MAX };
         let consumer = &mut taken.consumer;
         consumer.prefetch_revision = revision;
-        consumer.attachment.prefetch = prefetch.min(PREFETCH_MAX);
-        consumer.highest_prefetch = consumer.highest_prefetch.max(consumer.attachment.prefetch);
+        consumer.attachment.prefetch = prefetch.min(prefetch_max);
+        consumer.highest_prefetch = consumer.highest_prefetch.max(prefetch.min(PREFETCH_MAX));
     }
     let lease_ms = logs.catalog.lease_ms(&taken.consumer);
     let mut statuses = Vec::<(Tags, LeaseStatus)>::with_capacity(settlements.len());

@@ -95,8 +95,11 @@ pub(super) fn run_length(logs: &mut Logs<'_>, run: &Outgoing<'_>, exchange: &str
     if units_left == 0 || !run.each_content().nth(1).is_some_and(has_same_keys) {
         return 1;
     }
-    // The run is routed again to store it, so this search does not count against the budget.
     let found = router::for_exchange(logs.catalog, exchange, run.context.acting, run.routed());
+    if logs.catalog.rules().indexes_header_bindings() {
+        // It is charged together with the search that stores the run, so that the run is still admitted.
+        logs.work.planning = found.as_ref().map_or(0, |found| found.units);
+    }
     let Some(found) = found.ok().filter(|it| !(it.is_incomplete || (it.is_unroutable() && run.options.mandatory)))
     else {
         return 1;

@@ -20,6 +20,7 @@ use crate::index::delays::{Delayed, DelayedTo};
 use crate::index::log::Span;
 use crate::index::runs::{DueReceipt, Extra, Run, Sizes, Tracked};
 use crate::index::summaries::JobOrigin;
+use crate::index::survivors::Survivors;
 use crate::logs::Logs;
 use crate::logs::append::Arrival;
 
@@ -315,6 +316,8 @@ pub(super) fn store_run(
         extra: logs.index.extras.share(topic, extra),
         origin: job_origin(logs, context, recipients),
         has_summaries: false,
+        survivors: (send.sizes.len() > 1 && logs.catalog.rules().compacts_runs())
+            .then(|| Box::new(Survivors::new(send.sizes.len() as u16, copies + retained as u32))),
     };
     logs.index.insert(context.id, run, context.entry, send.contents);
     expires_at

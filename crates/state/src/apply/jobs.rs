@@ -8,9 +8,10 @@ use restante_proto::request::operation::Outcome;
 use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{ErrorCode, MessageId, NamespaceId};
 
+use crate::catalog::queuing::consumers::Taken;
 use crate::catalog::queuing::consumers::tags_of;
-use crate::catalog::queuing::consumers::{Lease, Stop, Taken};
 use crate::catalog::queuing::jobs::{FoundJob, Place};
+use crate::catalog::queuing::leases::{Lease, Stop};
 use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Effect;

@@ -30,6 +30,8 @@ pub(crate) enum DirtyKey {
     Subscription(RegistrationId, Filter),
     Settings(RegistrationId),
     Consumer(Id),
+    /// A consumer, and the number of a page of its leases.
+    LeasePage(Id, u64),
     Connection(Id),
     Cursor(LogId, Name),
     Access(AccessKey),

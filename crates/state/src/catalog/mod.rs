@@ -17,5 +17,6 @@ pub(crate) mod router;
 pub(crate) mod security;
 pub(crate) mod servers;
 mod slabs;
+pub(crate) mod waiting;
 
 pub(crate) use self::objects::{Catalog, LastRestore, Turns};

@@ -15,6 +15,7 @@ use crate::catalog::Catalog;
 use crate::catalog::accounting::accounts::AccountKey;
 use crate::catalog::destination::Destination;
 use crate::catalog::messaging::topics::TopicId;
+use crate::catalog::queuing::leases::UNPAGED_RANGES_MAX;
 use crate::catalog::security::access::AccessKey;
 use crate::index::Index;
 use crate::index::log::LogId;
@@ -67,6 +68,8 @@ enum DigestCursor {
     Topic(TopicId),
     /// The first queue consumer with at least this id.
     Consumer(restante_proto::Id),
+    /// The first page of this consumer's leases with at least this number.
+    LeasePage(restante_proto::Id, u64),
     /// The first cursor in this log or a later one that follows the name.
     Cursor(LogId, Option<Name>),
     Access(AccessKey),
@@ -178,7 +181,14 @@ fn digest_at(catalog: &Catalog, index: &Index, progress_state: &mut DigestProgre
                 return (DigestCursor::Cursor(LogId(0), None), 0);
             };
             to.put(Kind::Consumer, Id::Numbers(&[id.0]), consumer);
-            (DigestCursor::Consumer(restante_proto::Id(id.0 + 1)), 1 + consumer.leases.len() / 8)
+            (DigestCursor::LeasePage(id, 0), 1 + if consumer.has_lease_pages { 0 } else { consumer.leases.len() / 8 })
+        }
+        DigestCursor::LeasePage(id, page) => {
+            let Some(page) = catalog.consumers.get(id).and_then(|consumer| consumer.leases.next_page(page)) else {
+                return (DigestCursor::Consumer(restante_proto::Id(id.0 + 1)), 0);
+            };
+            super::serialize::lease_page(catalog, id, page, to);
+            (DigestCursor::LeasePage(id, page + 1), UNPAGED_RANGES_MAX as usize / 8)
         }
         DigestCursor::Cursor(log, ref after) => {
             let Some((log, cursors)) = catalog.cursors.by_log.range(log..).next() else {

@@ -74,6 +74,8 @@ type Registration = (Role, (NamespaceId, Principal), Name, Option<Principal>);
 /// A partially loaded catalog.
 #[derive(Default)]
 pub(crate) struct Loader {
+    /// The consumers whose pages of leases are yet to be read.
+    paged_consumers: BTreeMap<Id, QueueConsumer>,
     pub catalog: Catalog,
     pub messages: Option<IndexRecord>,
     last_key: Vec<u8>,
@@ -209,8 +211,21 @@ impl Loader {
                 config(&mut self.catalog, key)?.settings = settings;
             }
             Kind::Consumer => {
-                let consumer = records::decode_all(value).map_err(bad("consumer"))?;
-                self.consumer(self.checked_id(ids, IdBase(0))?, consumer)?;
+                let mut consumer = records::decode_all::<QueueConsumer>(value).map_err(bad("consumer"))?;
+                let id = self.checked_id(ids, IdBase(0))?;
+                if consumer.has_lease_pages && consumer.leases.is_empty() {
+                    consumer.leases.move_to_pages();
+                    self.paged_consumers.insert(id, consumer);
+                } else {
+                    self.consumer(id, consumer)?;
+                }
+            }
+            Kind::LeasePage => {
+                let leases = records::decode_all(value).map_err(bad("lease page"))?;
+                let consumer = self.paged_consumers.get_mut(&Id(records::id_at(ids, 0)));
+                if !consumer.is_some_and(|it| it.leases.load_page(records::id_at(ids, 1), leases)) {
+                    return Err(LoadError::Inconsistent("a page of leases is invalid or has no consumer"));
+                }
             }
             Kind::Cursor => {
                 let log = LogId(records::id_at(ids, 0));
@@ -536,6 +551,9 @@ impl Loader {
 
     /// Returns the catalog and the description of the message state.
     pub fn finish(mut self) -> Result<(Catalog, IndexRecord), LoadError> {
+        for (id, consumer) in std::mem::take(&mut self.paged_consumers) {
+            self.consumer(id, consumer)?;
+        }
         for (registration, filter, subscribed) in std::mem::take(&mut self.subscriptions) {
             self.subscription(registration, filter, subscribed)?;
         }

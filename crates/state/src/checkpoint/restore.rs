@@ -119,6 +119,7 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         | Kind::WaitingLetter
         | Kind::ParkedLetter
         | Kind::CancelledRow
+        | Kind::LeasePage
         | Kind::InLine
         | Kind::Head
         | Kind::HeldSlots
@@ -235,6 +236,7 @@ impl IdRenewal {
             Kind::Account
             | Kind::Connection
             | Kind::Consumer
+            | Kind::LeasePage
             | Kind::Cursor
             | Kind::Annotation
             | Kind::Chain

@@ -172,6 +172,13 @@ pub(super) fn cursor(log: LogId, name: &str, cursor: &Cursor, to: &mut impl Reco
     to.put(Kind::Cursor, Id::Bytes(&named_id(log.0, name)), cursor);
 }
 
+/// Passes on a page of a consumer's leases, if it has any.
+pub(super) fn lease_page(catalog: &Catalog, consumer: restante_proto::Id, page: u64, to: &mut impl Records) {
+    if let Some(leases) = catalog.consumers.get(consumer).and_then(|it| it.leases.page(page)) {
+        to.put(Kind::LeasePage, Id::Numbers(&[consumer.0, page]), &leases);
+    }
+}
+
 pub(super) fn last_value(namespace: NamespaceId, topic: &str, value: StoredValue, to: &mut impl Records) {
     to.put(Kind::LastValue, Id::Bytes(&named_id(namespace.0.into(), topic)), &value);
 }
@@ -260,6 +267,10 @@ pub(crate) fn dirty_key(catalog: &Catalog, dirty: &DirtyKey, to: &mut Vec<Change
                 .into_iter()
                 .for_each(|consumer| to.put(Kind::Consumer, Id::Numbers(&[id.0]), consumer));
             records::key(Kind::Consumer, &[id.0])
+        }
+        DirtyKey::LeasePage(id, page) => {
+            lease_page(catalog, *id, *page, to);
+            records::key(Kind::LeasePage, &[id.0, *page])
         }
         DirtyKey::Routing(id) => {
             catalog

@@ -146,7 +146,9 @@ impl Verifier {
                 self.add(Relation::RetainedCopies, first, run.retained.into());
                 self.add(Relation::Summaries, first, run.summary_rows());
                 self.add(Relation::Summaries, !first, run.has_head().into());
-                self.add(Relation::Contents, first, run.sizes.total());
+                self.add(Relation::Contents, run.contents_id(Id(first)).0, run.sizes.total());
+                let is_sparse = run.survivors.as_ref().is_some_and(|it| it.compact_at.is_some());
+                self.add(Relation::Timers, timed(TimerKind::Compaction, first, 0), is_sparse.into());
                 self.found.counts.messages += run.live_messages();
                 self.found.counts.content_bytes += run.sizes.total();
                 self.found.counts.tracked += u64::from(run.wants_receipt());
@@ -172,7 +174,7 @@ impl Verifier {
                 if kind as u64 != first {
                     return Err(LoadError::Inconsistent("a timer is filed under another kind"));
                 }
-                self.found.timer_counts[kind as usize] += 1;
+                self.found.timer_counts.get_mut(kind as usize).into_iter().for_each(|count| *count += 1);
                 match &timer {
                     Timer::Delay(delayed) => {
                         self.subtract(Relation::PendingCopies, delayed.span.run.0, 1);
@@ -185,7 +187,7 @@ impl Verifier {
                     }
                     // The timers of a deleted queue still fire, while its annotations wait for their removal.
                     Timer::Retry { .. } if !self.is_live(third) => {}
-                    Timer::Retry { .. } | Timer::Request { .. } => {
+                    Timer::Retry { .. } | Timer::Request { .. } | Timer::Compaction => {
                         self.subtract(Relation::Timers, timed(kind, third, fourth), 1);
                     }
                     _ => {}

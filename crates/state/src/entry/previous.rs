@@ -116,6 +116,22 @@ impl Rules {
         !self.is_before_0_4
     }
 
+    /// 0.3 compares a message with every binding of a headers exchange. It does not charge the search by which it decides whether
+    /// messages to an exchange can be stored together.
+    pub fn indexes_header_bindings(self) -> bool {
+        !self.is_before_0_4
+    }
+
+    /// In 0.3 a queue has at most 65,536 leases, and those of an AMQP consumer are in one record and return in one entry.
+    pub fn allows_many_leases(self) -> bool {
+        !self.is_before_0_4
+    }
+
+    /// 0.3 keeps all contents of a run until its last message is released.
+    pub fn compacts_runs(self) -> bool {
+        !self.is_before_0_4
+    }
+
     /// 0.3 routes a dead letter to all of its targets or to none, and polls while it waits.
     pub fn parks_dead_letters(self) -> bool {
         !self.is_before_0_4

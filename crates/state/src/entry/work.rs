@@ -1,6 +1,6 @@
 //! The limits on the work of one entry, and the reports of work that spans entries.
 
-use restante_proto::limits::{IN_FLIGHT_MAX, PREFETCH_MAX, RECEIPTS_RESENT_MAX};
+use restante_proto::limits::{PREFETCH_MAX, RECEIPTS_RESENT_MAX};
 
 /// How much work an entry does before it leaves the rest to later entries or to further commands.
 ///
@@ -106,7 +106,9 @@ pub(crate) const COPIED_PER_STEP_MAX: u64 = 512;
 pub(crate) const COMMAND_WORK_MAX: u64 = PREFETCH_MAX as u64;
 /// After the settlements of one entry have covered this many ranges of leases, further `Settle` commands are rejected
 /// with `Busy`, unless they name single tags. A range of a few bytes can cover all that a consumer holds and remembers.
-pub(crate) const SETTLED_PER_ENTRY_MAX: u64 = 2 * IN_FLIGHT_MAX;
+pub(crate) const SETTLED_PER_ENTRY_MAX: u64 = 2 * PREFETCH_MAX as u64;
+/// Leases that a queue grants in one entry.
+pub(crate) const GRANTED_PER_ENTRY_MAX: u64 = PREFETCH_MAX as u64;
 /// Receipts that one entry resends in total, since a tiny request can trigger thousands. A client that gets none asks
 /// again.
 pub(crate) const RESENT_PER_ENTRY_MAX: usize = 16 * RECEIPTS_RESENT_MAX;

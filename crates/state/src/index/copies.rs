@@ -178,7 +178,7 @@ impl Index {
 
     /// Counts `copies` more copies of one message that is stored.
     pub(crate) fn add_copies(&mut self, span: Span, copies: u32) -> io::Result<()> {
-        self.update(span.run, |run| {
+        self.update(span, |run| {
             run.pending = run.pending.saturating_add(copies);
             if let Some(Some(tracked)) = run.tracked_mut()
                 && span.copy == CopyKind::Sent
@@ -192,7 +192,7 @@ impl Index {
     /// Releases copies of messages, and returns the size of their contents. `reason` is `None` for a copy that others
     /// have replaced. Call `Logs::issue_due_receipts` afterwards.
     pub(crate) fn release(&mut self, span: Span, reason: Option<ReleaseReason>) -> io::Result<u64> {
-        let (bytes, expires_at, receipt) = self.update(span.run, |run| {
+        let (bytes, expires_at, receipt) = self.update(span, |run| {
             let bytes = run.bytes_of(span)?;
             let pending = run.pending.checked_sub(span.count.into());
             run.pending = pending.ok_or_else(|| inconsistent("a run has more copies than it counts"))?;

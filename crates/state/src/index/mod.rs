@@ -24,6 +24,7 @@ mod run_store;
 pub(crate) mod runs;
 pub(crate) mod store;
 pub(crate) mod summaries;
+pub(crate) mod survivors;
 pub(crate) mod table;
 pub(crate) mod tables;
 pub(crate) mod tiered;

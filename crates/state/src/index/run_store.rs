@@ -4,7 +4,8 @@
 //! is cheap to add and to find. A flush moves it to the table of runs.
 //!
 //! Contents are not copied: they stay in their entry until a checkpoint has stored them or all of the entry's runs are
-//! removed. Memory is therefore accounted per entry. Only a run that was an inline message has a copy of its contents.
+//! removed. Memory is therefore accounted per entry. Only a run that was an inline message or was compacted
+//! has a copy of its contents.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -65,13 +66,13 @@ pub(crate) struct RunStore {
     /// The entries with contents that are not durable in the checkpoint, by log index.
     entries: BTreeMap<u64, HeldEntry>,
     pub held: HeldEntries,
-    /// The contents of former inline messages that are not durable in the checkpoint, and whether a flush has them.
+    /// The copied contents that are not durable in the checkpoint by their [ids](Run::contents_id), and whether a flush has them.
     copied: BTreeMap<MessageId, (Bytes, bool)>,
     /// The memory of `entries` without their bytes, and of `copied`.
     held_bytes: u64,
     /// Number of runs that are in `entries` and not in the table.
     new_runs: u64,
-    /// Removed runs whose contents may be in the checkpoint.
+    /// The ids of removed contents that may be in the checkpoint.
     removed: Vec<MessageId>,
     /// How many of `removed` the last flush has.
     removals_taken: usize,
@@ -120,6 +121,10 @@ impl RunStore {
     /// Adds a run with a copy of its `contents`.
     pub fn insert_copied(&mut self, id: MessageId, run: Run, contents: &[u8]) {
         self.table.insert([id.0], run);
+        self.copy_contents(id, contents);
+    }
+
+    fn copy_contents(&mut self, id: MessageId, contents: &[u8]) {
         if !contents.is_empty() {
             self.held_bytes += copy_memory(contents);
             self.copied.insert(id, (Bytes::copy_from_slice(contents), false));
@@ -147,7 +152,7 @@ impl RunStore {
         }
     }
 
-    /// The bytes in `range` of a run's contents, unless they are only in the checkpoint.
+    /// The bytes in `range` of the contents with this [id](Run::contents_id), unless they are only in the checkpoint.
     pub fn contents(&self, id: MessageId, range: Range<usize>) -> Option<Bytes> {
         if let Some((contents, _)) = self.copied.get(&id) {
             return Some(contents.slice(range));
@@ -160,11 +165,27 @@ impl RunStore {
     pub fn remove(&mut self, id: MessageId) -> io::Result<()> {
         if self.release_held(id).is_some() {
             self.new_runs -= 1;
-        } else if self.table.remove([id.0])?.is_some_and(|run| run.sizes.total() > 0) {
-            self.held_bytes -= self.copied.remove(&id).map_or(0, |(contents, _)| copy_memory(&contents));
-            self.removed.push(id);
+        } else if let Some(run) = self.table.remove([id.0])?.filter(|run| run.sizes.total() > 0) {
+            self.remove_contents(run.contents_id(id));
         }
         Ok(())
+    }
+
+    fn remove_contents(&mut self, id: MessageId) {
+        self.held_bytes -= self.copied.remove(&id).map_or(0, |(contents, _)| copy_memory(&contents));
+        self.removed.push(id);
+    }
+
+    /// Gives the run `id` a copy of `contents`, whose [id](Run::contents_id) is `next` instead of `previous`.
+    pub fn replace_contents(&mut self, id: MessageId, [previous, next]: [MessageId; 2], contents: &[u8]) {
+        match self.release_held(id) {
+            Some(run) => {
+                self.new_runs -= 1;
+                self.table.insert([id.0], run);
+            }
+            None => self.remove_contents(previous),
+        }
+        self.copy_contents(next, contents);
     }
 
     /// Removes a run from its entry, and the entry with its last run. Returns the run unless it is in the table.
@@ -255,6 +276,7 @@ mod tests {
             retained: 0,
             origin: None,
             has_summaries: false,
+            survivors: None,
             extra: None,
         };
         runs.insert(id, run, entry, &entry[range]);

@@ -22,6 +22,7 @@ use super::log::{CopyKind, LogId, Span};
 use super::records::Kind;
 use super::store::inconsistent;
 use super::summaries::{JobOrigin, SUMMARIES_PER_ROW};
+use super::survivors::Survivors;
 use super::table::Row;
 
 /// The metadata of a run. Its key is the id of its first message.
@@ -48,6 +49,9 @@ pub(crate) struct Run {
     pub origin: Option<JobOrigin>,
     #[serde(default, with = "restante_proto::release::v0_3")]
     pub has_summaries: bool,
+    /// `None` for one message, and for a run that was stored before feature level 4. Such a run is never compacted.
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub survivors: Option<Box<Survivors>>,
 }
 
 impl Row for Run {
@@ -111,7 +115,7 @@ pub(crate) struct Tracked {
     pub outcome: DeliveryOutcome,
 }
 
-/// The content size of each message in a run, in bytes.
+/// The content size of each message in a run, in bytes. It is 0 for one that a compaction has removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Sizes {
     Uniform { count: u16, bytes: u32 },
@@ -174,7 +178,14 @@ impl Run {
             extra: (extra != Extra::default()).then(|| Arc::new(extra)),
             origin: message.run.origin,
             has_summaries: false,
+            survivors: None,
         }
+    }
+
+    /// The id under which the contents of the run `id` are stored. Stored contents never change, so each compaction takes the id of
+    /// the run's next message, which is that of no other run.
+    pub fn contents_id(&self, id: MessageId) -> MessageId {
+        Id(id.0 + self.survivors.as_ref().map_or(0, |it| it.compactions.into()))
     }
 
     /// Number of its rows of summaries.
@@ -248,6 +259,9 @@ impl Run {
         (1..=RUN_MESSAGES_MAX).contains(&self.sizes.len())
             && self.sizes.total() <= CONTENT_BYTES_MAX as u64
             && self.live_messages() > 0
+            && self.survivors.as_ref().is_none_or(|survivors| {
+                survivors.is_valid(self.sizes.len(), u64::from(self.pending) + u64::from(self.retained))
+            })
     }
 }
 

@@ -28,7 +28,7 @@ use super::store::{SharedStore, inconsistent};
 use super::summaries::Summaries;
 use super::table::{CHANGED_ROW_BYTES, Row, Summary, Table};
 use super::tiered::Tiered;
-use super::timers::{TimerCounts, Timers};
+use super::timers::{TimerCounts, TimerKey, Timers};
 
 /// An acked message that an inbox retains. Its key is the inbox's log and the message's offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,6 +136,8 @@ pub(crate) struct Index {
     pub tail_spans: u64,
     /// Receipts that the current command has yet to issue.
     pub due_receipts: Vec<DueReceipt>,
+    /// The runs of which the current entry has released a message, and which may have become sparse.
+    pub thinned_runs: Vec<MessageId>,
     /// Holds the row that is being hashed.
     pub scratch: Vec<u8>,
 }
@@ -174,6 +176,7 @@ impl Index {
             taken_text_bytes: 0,
             tail_spans: 0,
             due_receipts: Vec::new(),
+            thinned_runs: Vec::new(),
             scratch: Vec::new(),
         }
     }
@@ -203,9 +206,10 @@ impl Index {
         }
     }
 
-    /// Returns a function that reads all contents of the run `id`. `apply` calls it only for headers, within its budget.
+    /// Returns a function that reads all contents of the run `id`. `apply` calls it only within a budget.
     pub fn contents_reader(&self, id: MessageId, run: &Run) -> impl FnOnce() -> io::Result<Bytes> + use<> {
         let bytes = run.sizes.total() as usize;
+        let id = run.contents_id(id);
         let cached = self.runs.contents(id, 0..bytes);
         let store = self.store.clone();
         move || match cached {
@@ -215,14 +219,27 @@ impl Index {
         }
     }
 
-    /// Calls `change` to change the references to a run, and removes the run if none is left.
-    pub fn update<T>(&mut self, id: MessageId, change: impl FnOnce(&mut Run) -> io::Result<T>) -> io::Result<T> {
+    /// Calls `change` to add or remove equally many copies of each message in `span`, and removes the run if none is left.
+    pub fn update<T>(&mut self, span: Span, change: impl FnOnce(&mut Run) -> io::Result<T>) -> io::Result<T> {
+        let id = span.run;
         let run = self.runs.get_mut(id)?;
         let before = run.live_messages();
+        let copies_of = |run: &Run| i64::from(run.pending) + i64::from(run.retained);
+        let copies_before = copies_of(run);
         let changed = change(run)?;
+        let added = (copies_of(run) - copies_before) / i64::from(span.count.max(1));
+        let indexes = run.indexes(span)?;
+        if let Some(survivors) = &mut run.survivors
+            && survivors.change(indexes, added)?
+            && self.thinned_runs.last() != Some(&id)
+        {
+            self.thinned_runs.push(id);
+        }
         self.counts.messages = (self.counts.messages + run.live_messages()).saturating_sub(before);
         if run.live_messages() == 0 {
             let bytes = run.sizes.total();
+            let compact_at = run.survivors.as_ref().and_then(|it| it.compact_at);
+            compact_at.map(|at| self.timers.remove(TimerKey::compaction(at, id))).transpose()?;
             (0..run.summary_rows()).try_for_each(|row| self.jobs.summaries.remove([id.0, row]).map(drop))?;
             run.has_head().then(|| self.jobs.heads.remove([id.0])).transpose()?;
             self.runs.remove(id)?;

@@ -37,11 +37,13 @@ pub(crate) enum TimerKind {
     IdempotencyKeys,
     Request,
     Queue,
+    /// No client waits for it.
+    Compaction,
 }
 
-const KINDS: [TimerKind; 9] = {
-    use TimerKind::{Age, Delay, Expiry, IdempotencyKeys, Queue, Request, Retention, Retry, Trim};
-    [Delay, Expiry, Retention, Trim, Retry, Age, IdempotencyKeys, Request, Queue]
+const KINDS: [TimerKind; 10] = {
+    use TimerKind::{Age, Compaction, Delay, Expiry, IdempotencyKeys, Queue, Request, Retention, Retry, Trim};
+    [Delay, Expiry, Retention, Trim, Retry, Age, IdempotencyKeys, Request, Queue, Compaction]
 };
 
 impl TimerKind {
@@ -71,6 +73,10 @@ impl TimerKey {
 
     pub fn queue(at: Time, log: LogId) -> Self {
         Self { kind: TimerKind::Queue, deadline: Deadline::elapsed(at), ids: [log.0, 0] }
+    }
+
+    pub fn compaction(at: Time, run: MessageId) -> Self {
+        Self { kind: TimerKind::Compaction, deadline: Deadline::elapsed(at), ids: [run.0, 0] }
     }
 
     /// The key of the timer that counts an idempotency key.
@@ -167,6 +173,8 @@ pub(crate) enum Timer {
     Queue,
     /// Lists another timer under its namespace. It never fires.
     Listed,
+    /// Copies the survivors out of a sparse run.
+    Compaction,
 }
 
 /// What a changed setting has yet to be applied to.
@@ -219,6 +227,7 @@ impl Timer {
             Self::IdempotencyKeys { .. } => TimerKind::IdempotencyKeys,
             Self::Request { .. } => TimerKind::Request,
             Self::Queue => TimerKind::Queue,
+            Self::Compaction => TimerKind::Compaction,
         })
     }
 }
@@ -227,8 +236,8 @@ impl Row for Timer {
     const KIND: Kind = Kind::Timer;
 }
 
-/// Number of timers of each kind.
-pub(crate) type TimerCounts = [u64; KINDS.len()];
+/// Number of timers of each kind, except for [`TimerKind::Compaction`].
+pub(crate) type TimerCounts = [u64; TimerKind::Compaction as usize];
 
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
@@ -278,7 +287,7 @@ impl Timers {
             self.table.insert(key.row_in(namespace), Timer::Listed);
         }
         self.table.insert(key.row(), timer);
-        self.counts[key.kind as usize] = self.count(key.kind).saturating_add(1);
+        self.counts.get_mut(key.kind as usize).into_iter().for_each(|count| *count = count.saturating_add(1));
         let first = self.first_like(key);
         if first.is_none_or(|first| key.row() < first.row()) {
             *first = Some(key);
@@ -293,7 +302,7 @@ impl Timers {
         if let Some(namespace) = timer.listed_in() {
             self.table.remove(key.row_in(namespace))?;
         }
-        self.counts[key.kind as usize] = self.count(key.kind).saturating_sub(1);
+        self.counts.get_mut(key.kind as usize).into_iter().for_each(|count| *count = count.saturating_sub(1));
         if *self.first_like(key) == Some(key) {
             self.find_first(key)?;
         }
@@ -383,15 +392,20 @@ impl Timers {
         Ok(self.table.first(from.row(), to.row())?.map(|([_, _, log, _], _)| LogId(log)))
     }
 
-    /// The earliest deadline in elapsed time, apart from unfinished work. `now` converts the deadlines that are in UTC.
+    /// The earliest deadline in elapsed time, apart from unfinished work and compactions. `now` converts the deadlines that are in UTC.
     pub fn next_due(&self, now: Stamp, idempotency_window_ms: u64) -> Option<Time> {
         let deadline = |key: &TimerKey| match key.kind {
             TimerKind::IdempotencyKeys => key.deadline.plus_ms(idempotency_window_ms),
             _ => key.deadline,
         };
-        let running =
-            self.first.iter().flatten().flatten().filter(|key| key.kind != TimerKind::Trim && !self.holds(key.kind));
+        let is_running = |kind| !matches!(kind, TimerKind::Trim | TimerKind::Compaction) && !self.holds(kind);
+        let running = self.first.iter().flatten().flatten().filter(|key| is_running(key.kind));
         running.map(|key| deadline(key).to_elapsed(now)).min()
+    }
+
+    /// When the next run is compacted.
+    pub fn next_compaction(&self, now: Stamp) -> Option<Time> {
+        self.first[TimerKind::Compaction as usize][0].map(|key| key.deadline.to_elapsed(now))
     }
 
     /// The first timer with the kind and clock of `key`.

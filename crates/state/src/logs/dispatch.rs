@@ -15,7 +15,7 @@ use super::work::Logs;
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
-use crate::entry::work::Work;
+use crate::entry::work::{GRANTED_PER_ENTRY_MAX, Work};
 use crate::index::log::LogId;
 use crate::index::timers::{Timer, TimerKey, TimerKind};
 
@@ -31,11 +31,17 @@ impl Logs<'_> {
             let priority = self.ordinary_priority(key)?;
             self.dispatch_declined(key, priority, draining, emit)?;
         }
+        let mut grants_left = GRANTED_PER_ENTRY_MAX;
         'rounds: loop {
             let destination = self.catalog.destinations.get(key);
             let queue = self.catalog.queue(key)?;
             let suspects = if holds_back { 0 } else { queue.suspects };
             let available = self.catalog.leasable(key)?.min(self.catalog.ordinary(key)?.saturating_add(suspects));
+            if grants_left == 0 && available > 0 {
+                self.review_in_next_entry(key)?;
+                break;
+            }
+            let available = available.min(grants_left);
             let in_turn = self.catalog.takers(key).filter(|(_, id)| Some(*id) != draining);
             let mut highest = None;
             let equals =
@@ -58,6 +64,7 @@ impl Logs<'_> {
                     let count = if self.is_expiry_overdue() { 1 } else { wanted.min(offsets.end - offsets.start) };
                     self.grant(key, &mut taken, lane, offsets.start..offsets.start + count, emit)?;
                     wanted -= count;
+                    grants_left -= count;
                 }
                 self.put_consumer(taken);
                 self.catalog.queue_mut(key)?.last_served = id;

@@ -53,7 +53,7 @@ impl Logs<'_> {
         if change == LastValue::Clear || !self.catalog.last_values.has_capacity_for(namespace, &topic) {
             return Ok(());
         }
-        let bytes = self.index.update(span.run, |run| {
+        let bytes = self.index.update(span, |run| {
             run.retained = run.retained.saturating_add(1);
             run.bytes_of(span)
         })?;

@@ -4,13 +4,14 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
-use restante_proto::limits::{DISCONNECTED_LEASE_MS, LEASE_TICK_MS};
+use restante_proto::limits::{DISCONNECTED_LEASE_MS, LEASE_TICK_MS, RETURNED_AT_ONCE_MAX};
 use restante_proto::queue::{LeaseStatus, Nack};
 use restante_proto::{Id, Offset, Time};
 
 use super::work::{EndingLease, Logs};
 use crate::catalog::changes::DirtyKey;
-use crate::catalog::queuing::consumers::{Lease, Life, Stop, Taken, tags_of};
+use crate::catalog::queuing::consumers::{Life, QueueConsumer, Taken, tags_of};
+use crate::catalog::queuing::leases::{Lease, Stop, UNPAGED_RANGES_MAX};
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
@@ -81,6 +82,7 @@ impl Logs<'_> {
 
     pub(crate) fn put_consumer(&mut self, mut taken: Taken) {
         self.restart_waits(&taken);
+        self.touch_lease_pages(&mut taken);
         let consumer = &mut taken.consumer;
         if consumer.held == 0 {
             consumer.check_at = None;
@@ -117,6 +119,49 @@ impl Logs<'_> {
             let Some(id) = self.catalog.consumers.forget_oldest(self.catalog.time) else { break };
             self.catalog.changes.record_removed(id, DirtyKey::Consumer(id));
         }
+    }
+
+    /// Whether a consumer may hold more leases than one entry can return.
+    pub(crate) fn may_hold_many(&self, consumer: &QueueConsumer) -> bool {
+        consumer.bound.is_some() && self.catalog.rules().allows_many_leases()
+    }
+
+    /// Moves a consumer's leases to pages once it has many, and has the next checkpoint write the pages that have changed.
+    fn touch_lease_pages(&mut self, Taken { id, consumer, .. }: &mut Taken) {
+        let has_many = consumer.leases.len() as u64 > self.budget.lower(UNPAGED_RANGES_MAX);
+        if has_many && self.may_hold_many(consumer) && !std::mem::replace(&mut consumer.has_lease_pages, true) {
+            consumer.leases.move_to_pages();
+        }
+        let pages = consumer.leases.take_changed_pages().into_iter();
+        self.catalog.changes.dirty_keys.extend(pages.map(|page| DirtyKey::LeasePage(*id, page)));
+    }
+
+    /// Returns the tags of the leases that are due, and the first one that a later entry must end instead. Spends the budget.
+    fn take_within_budget(
+        &mut self,
+        consumer: &QueueConsumer,
+        is_due: impl Fn(&Lease) -> bool,
+    ) -> (Vec<Range<u64>>, Option<u64>) {
+        let due = consumer.leases.iter().filter(|(_, lease)| is_due(lease)).map(|(tags, _)| tags.clone());
+        if !self.may_hold_many(consumer) || consumer.held <= self.budget.lower(RETURNED_AT_ONCE_MAX.into()) {
+            self.budget.spend(Task::CheckLeases, 1 + consumer.held);
+            return (due.collect(), None);
+        }
+        let rows = self.budget.rows_left(Task::CheckLeases).max(1);
+        let mut taken = Vec::new();
+        let mut count = 0;
+        let mut rest = None;
+        for tags in due {
+            let end = tags.end.min(tags.start + (rows - count));
+            taken.extend(Some(tags.start..end).filter(|tags| !tags.is_empty()));
+            count += end - tags.start;
+            if end < tags.end {
+                rest = Some(end);
+                break;
+            }
+        }
+        self.budget.spend(Task::CheckLeases, count.max(1));
+        (taken, rest)
     }
 
     /// Restarts the waits of a queue's suspects and declined jobs, if those were waiting for this consumer.
@@ -352,7 +397,7 @@ impl Logs<'_> {
             let consumer = &mut taken.consumer;
             let has_timeout = self.catalog.job_timeout_ms(consumer).is_some();
             consumer.check_at = None;
-            for (tags, lease) in std::mem::take(&mut consumer.leases) {
+            for (tags, lease) in consumer.leases.take_all() {
                 // A job could not be acked during the outage, so that time does not count against its timeout either.
                 let shifted = lease.timed_from().filter(|_| has_timeout).map(|from| Time(from.0 + (now.0 - since.0)));
                 let timed_from = shifted.or(lease.timed_from);
@@ -375,17 +420,26 @@ impl Logs<'_> {
             && let Some((_, id)) = self.catalog.consumers.next_due().filter(|(due, _)| *due <= self.catalog.time)
             && let Some(mut taken) = self.catalog.consumers.take(id)
         {
+            let now = self.catalog.time;
             let held = taken.consumer.held;
-            self.budget.spend(Task::CheckLeases, 1 + held);
-            if matches!(taken.consumer.life, Life::Lost { until, .. } if until <= self.catalog.time) {
-                self.lapse(&mut taken, 1..u64::MAX, (CONSUMER_DIED, held), emit)?;
-                taken.consumer.life = Life::Ended { at: self.catalog.time };
+            let has_died = matches!(taken.consumer.life, Life::Lost { until, .. } if until <= now);
+            let is_due = |lease: &Lease| has_died || lease.deadline <= now;
+            let (lapsed, rest) = self.take_within_budget(&taken.consumer, is_due);
+            for tags in lapsed {
+                if !has_died {
+                    let consumer = self.catalog.id_base.apply(id);
+                    emit(Effect::LeasesExpired { consumer, tags: tags_of(&tags), cancelled: false });
+                }
+                self.lapse(&mut taken, tags, (if has_died { CONSUMER_DIED } else { "the lease expired" }, held), emit)?;
             }
-            let expired = taken.consumer.leases.iter().filter(|(_, lease)| lease.deadline <= self.catalog.time);
-            for tags in expired.map(|(tags, _)| tags.clone()).collect::<Vec<_>>() {
-                let consumer = self.catalog.id_base.apply(id);
-                emit(Effect::LeasesExpired { consumer, tags: tags_of(&tags), cancelled: false });
-                self.lapse(&mut taken, tags, ("the lease expired", held), emit)?;
+            if let Some(tag) = rest {
+                taken.consumer.continue_return_after(now, has_died);
+                self.put_consumer(taken);
+                self.report_stop(Work::Leases, id.0, (0, tag, 0));
+                continue;
+            }
+            if has_died {
+                taken.consumer.life = Life::Ended { at: now };
             }
             self.stop_timed_out(&mut taken, emit);
             let deadlines = taken.consumer.leases.iter().map(|(_, lease)| lease.deadline);
@@ -434,7 +488,7 @@ impl Logs<'_> {
             self.catalog.consumers.of_queue(self.catalog.destinations.get(key).log_id(), Id(0)).collect::<Vec<_>>()
         {
             let Some(mut taken) = self.catalog.consumers.take(id) else { continue };
-            for (tags, lease) in std::mem::take(&mut taken.consumer.leases) {
+            for (tags, lease) in taken.consumer.leases.take_all() {
                 taken
                     .consumer
                     .endings

@@ -7,6 +7,7 @@ mod annotations;
 pub(crate) mod append;
 mod attempts;
 mod cancelled;
+mod compaction;
 mod connections;
 mod continuations;
 mod declined;

@@ -77,6 +77,7 @@ impl Logs<'_> {
             retained: 0,
             origin: None,
             has_summaries: false,
+            survivors: None,
             extra: Some(Arc::new(Extra { receipt: Some(receipt), ..Extra::default() })),
         };
         self.index.insert(id, run, &Bytes::new(), &[]);

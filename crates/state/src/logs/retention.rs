@@ -23,7 +23,7 @@ impl Logs<'_> {
     pub(super) fn retain(&mut self, key: u32, acked: &Located) -> io::Result<()> {
         let retain_ms = self.catalog.inbox_settings(key).retain_ms;
         let until = (retain_ms > 0).then(|| Time(self.catalog.time.0.saturating_add(retain_ms)));
-        let bytes = self.index.update(acked.span.run, |run| {
+        let bytes = self.index.update(acked.span, |run| {
             if run.receipt().is_some() {
                 return Ok(None);
             }
@@ -118,7 +118,7 @@ impl Logs<'_> {
         if self.catalog.destinations.get(key).role == Role::Anonymous {
             self.forget_last_value(self.catalog.destinations.get(key).namespace, span)?;
         }
-        let bytes = self.index.update(span.run, |run| {
+        let bytes = self.index.update(span, |run| {
             run.retained = run.retained.saturating_sub(1);
             run.bytes_of(span)
         })?;

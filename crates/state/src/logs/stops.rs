@@ -8,7 +8,8 @@ use std::ops::Range;
 use restante_proto::Time;
 
 use super::work::Logs;
-use crate::catalog::queuing::consumers::{Lease, QueueConsumer, Stop, Taken, tags_of};
+use crate::catalog::queuing::consumers::{QueueConsumer, Taken, tags_of};
+use crate::catalog::queuing::leases::{Lease, Stop};
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
 

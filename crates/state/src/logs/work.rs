@@ -40,6 +40,8 @@ pub(crate) struct EntryWork {
     pub receipts_resent: usize,
     /// The units that the current send has taken. See [`Logs::spend_fanout`].
     pub sending: u64,
+    /// The units that it took to decide how many messages the current send has.
+    pub planning: u64,
     /// Messages appended to queues and retained topics.
     pub appended: u64,
     /// The removals by purges and limits that are set against those, and not against the budget.
@@ -162,7 +164,8 @@ impl<'a> Logs<'a> {
 
     /// Spends what the current send of `messages` messages has taken.
     pub(crate) fn spend_fanout(&mut self, turn: (Task, NamespaceId), messages: usize) {
-        let units = std::mem::take(&mut self.work.sending).saturating_sub(self.budget.free_units(messages));
+        let units = std::mem::take(&mut self.work.sending) + std::mem::take(&mut self.work.planning);
+        let units = units.saturating_sub(self.budget.free_units(messages));
         self.budget.spend_units(turn, units);
     }
 

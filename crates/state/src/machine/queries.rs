@@ -7,11 +7,12 @@ use restante_proto::job::schedule::ScheduleStatus;
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 use restante_proto::messaging::consumer::ConsumerLink;
 use restante_proto::messaging::retention::TieredObject;
-use restante_proto::messaging::sharing::{AckAndSend, Address, Delivered, DeliveryOutcome, InboxSettings};
+use restante_proto::messaging::sharing::{AckAndSend, Address, Delivered, DeliveryOutcome, InboxSettings, Target};
 use restante_proto::monitoring::cluster::VoterCount;
 use restante_proto::queue::{LeaseStatus, Tags};
 use restante_proto::request::command::Command;
 use restante_proto::request::query::{Answer, Query};
+use restante_proto::security::auth::Actor;
 use restante_proto::security::permission::Grants;
 use restante_proto::wire::client::ClientInfo;
 use restante_proto::wire::peer::RelayRecipient;
@@ -25,9 +26,10 @@ use crate::apply::send::is_resend;
 use crate::catalog::queuing::consumers::tags_of;
 use crate::catalog::router::{self, Routed};
 use crate::catalog::servers::ServerEntry;
+use crate::catalog::waiting::PromisedRoom;
 use crate::entry::actor::Principal;
 use crate::entry::context::RequestError;
-use crate::entry::work::WorkLimits;
+use crate::entry::work::{WorkBudget, WorkLimits};
 use crate::index::log::LogId;
 use crate::read::overdue::Overdue;
 use crate::read::scan::{Scan, ScanStep, ScanStop};
@@ -93,15 +95,19 @@ impl StateMachine {
     /// When the next tick should be proposed: the earliest timer, lease deadline or producer idle timeout. The lease
     /// may have been extended or the producer used since, in which case the tick only refiles it.
     pub fn next_due(&self) -> Option<Time> {
-        if self.is_trimming() { Some(Time(0)) } else { self.next_due_at(self.catalog.stamp()) }
+        let now = self.catalog.stamp();
+        let next = self.next_due_at(now).into_iter().chain(self.index.timers.next_compaction(now)).min();
+        if self.is_trimming() { Some(Time(0)) } else { next }
     }
 
     /// Whether an entry stamped `now` would fire a timer.
     pub fn is_timer_due(&self, now: Stamp) -> bool {
-        self.is_trimming() || self.has_passed_deadline(now)
+        self.is_trimming()
+            || self.has_passed_deadline(now)
+            || self.index.timers.next_compaction(now).is_some_and(|due| due <= now.elapsed)
     }
 
-    /// Like [`Self::is_timer_due`], without the work that earlier entries have left.
+    /// Like [`Self::is_timer_due`], without compactions and the work that earlier entries have left.
     pub fn has_passed_deadline(&self, now: Stamp) -> bool {
         self.next_due_at(now).is_some_and(|due| due <= now.elapsed)
     }
@@ -122,6 +128,28 @@ impl StateMachine {
             from = log.0.saturating_add(1);
         }
         Ok(self.catalog.accounts.next_ending(namespace).is_some_and(|((of, _), _)| of == namespace))
+    }
+
+    /// The id of a consumer's queue, and whether a job of that queue may be waiting for the consumer's acks. `None` if the consumer
+    /// or its queue is unknown.
+    ///
+    /// The answer depends on the queue's counts, not on single jobs, so it takes constant time.
+    pub fn ack_urgency(&self, consumer: ConsumerId) -> Option<(Id, bool)> {
+        self.catalog.ack_urgency(consumer)
+    }
+
+    /// Whether a message of an AMQP connection would get an outcome now, instead of being blocked by a quota. If it would be stored,
+    /// its room is added to `promised`. The work of routing it is counted in `work`.
+    ///
+    /// In doubt the answer is `true`, because the sender then only logs the message once more.
+    pub fn promise_room(
+        &self,
+        actor: &Actor,
+        message: (&Target<'_>, &[u8]),
+        promised: &mut PromisedRoom,
+        work: &mut WorkBudget,
+    ) -> bool {
+        self.catalog.promise_room(actor, message, promised, work)
     }
 
     /// Whether a lease with a deadline or a grace period is running, which an outage would extend.

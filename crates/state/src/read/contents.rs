@@ -48,6 +48,7 @@ impl Reader<'_> {
 
 /// The contents of a run, and whether each of its payloads has the searched text.
 struct LoadedRun {
+    /// See [`Run::contents_id`].
     id: MessageId,
     contents: Bytes,
     has_text: Vec<bool>,
@@ -115,7 +116,7 @@ impl ContentCache {
         }
         let loaded = match (&message.inline, self.last.take()) {
             (Some(inline), _) => LoadedRun::new(id, inline.shared_content(), &run.sizes, self.text.as_deref()),
-            (_, Some(last)) if last.id == id => last,
+            (_, Some(last)) if last.id == run.contents_id(id) => last,
             _ => self.load(reader, id, &run)?,
         };
         let LoadedRun { contents, has_text, .. } = self.last.insert(loaded);
@@ -132,6 +133,8 @@ impl ContentCache {
     }
 
     fn load(&mut self, reader: &Reader<'_>, id: MessageId, run: &Run) -> Result<LoadedRun, ScanStop> {
+        let read = reader.index.contents_reader(id, run);
+        let id = run.contents_id(id);
         // A read may fail because its run was removed, or a snapshot replaced the store. Neither is a fault of the disk.
         if let Some((requested, store, result)) = self.requested.take()
             && requested == id
@@ -140,7 +143,6 @@ impl ContentCache {
         {
             return Ok(loaded?);
         }
-        let read = reader.index.contents_reader(id, run);
         let sizes = run.sizes.clone();
         let text = self.text.clone();
         let load = move || read().map(|contents| LoadedRun::new(id, contents, &sizes, text.as_deref()));

@@ -261,10 +261,11 @@ impl<'a> Reader<'a> {
         let is_whole = deliveries.count() == indexes.len();
         let start = run.sizes.sum(0..skip) as usize;
         let range = start..start + deliveries.content_bytes() as usize;
-        let content = match self.index.runs.contents(found.span.run, range.clone()) {
+        let contents_id = run.contents_id(found.span.run);
+        let content = match self.index.runs.contents(contents_id, range.clone()) {
             Some(bytes) => Content::Memory(bytes),
             None if range.is_empty() => Content::Memory(Bytes::new()),
-            None => Content::Stored { run: found.span.run, range },
+            None => Content::Stored { run: contents_id, range },
         };
         page.runs.push(PendingRun {
             deliveries,

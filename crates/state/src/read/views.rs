@@ -151,7 +151,7 @@ pub enum Content {
     Memory(Bytes),
     /// In the checkpoint. The record is absent if the whole run was removed since the query.
     Stored {
-        /// The run whose record, at [`crate::content_key`], has the contents.
+        /// The id of the record, at [`crate::content_key`], that has the contents of the run. It changes when the run is compacted.
         run: MessageId,
         /// Their position in the record's value.
         range: Range<usize>,

@@ -42,6 +42,7 @@ fn add_records(schema: &mut Schema, release: Release) {
             Kind::Subscriber | Kind::Subscription => schema.root::<topics::Subscribed>(name),
             Kind::Settings => schema.root::<InboxSettings>(name),
             Kind::Consumer => schema.root::<consumers::QueueConsumer>(name),
+            Kind::LeasePage => schema.root::<crate::catalog::queuing::leases::LeasePage>(name),
             Kind::Cursor => schema.root::<cursors::Cursor>(name),
             Kind::Access => schema.root::<access::Summary>(name),
             Kind::Namespace => schema.root::<access::NamespaceRecord>(name),

@@ -27,6 +27,7 @@ mod database;
 mod error;
 mod files;
 mod inventory;
+mod parts;
 mod record;
 mod scrub;
 mod segments;
@@ -37,7 +38,7 @@ mod tests;
 mod version;
 
 use std::io;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -46,6 +47,7 @@ use parking_lot::Mutex;
 
 pub use blocks::BLOCK_BYTES;
 pub use error::StorageError;
+pub use parts::PageChecksums;
 pub use record::{is_message_segment, is_sorted_file};
 pub use restante_proto::storage::records::{Chunk, ChunkRecords};
 pub use scrub::CheckpointCursor;
@@ -274,6 +276,22 @@ impl Checkpoint {
     /// Fails on damage or an I/O error.
     pub fn get_all(&self, keys: &[Vec<u8>]) -> Result<Vec<Option<Bytes>>, StorageError> {
         self.read(|version| version.get_all(keys))
+    }
+
+    /// Returns the bytes in `range` of the contents of `key`, and reads only the pages that hold them.
+    ///
+    /// Returns `None` if the key has no value, or if what was read does not match `checksums`. [`Self::get`] then tells whether
+    /// the value was removed, replaced or damaged.
+    ///
+    /// # Errors
+    /// Fails on damage to the index or an I/O error.
+    pub fn get_part(
+        &self,
+        key: &[u8],
+        checksums: &PageChecksums,
+        range: Range<usize>,
+    ) -> Result<Option<Bytes>, StorageError> {
+        self.read(|version| version.get_part(key, checksums, range.clone()))
     }
 
     /// Calls `visit` for the records with keys in `from..=to`, in key order, until it breaks. If the catalog file is reopened

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::iter::Peekable;
-use std::ops::{Bound, ControlFlow};
+use std::ops::{Bound, ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -15,6 +15,7 @@ use super::database::{self, RecordVisitor, RedbFile, View};
 use super::error::StorageError;
 use super::files::Files;
 use super::inventory::Inventory;
+use super::parts::{PageChecksums, read_part};
 use super::record::{HEADER_BYTES, Pointer};
 use super::segments::read_values;
 use super::sorted::cursor::Cursor;
@@ -92,6 +93,16 @@ impl Version {
         let present = keys.iter().zip(&mut values).filter_map(|(key, value)| Some((&key[..], value.as_mut()?)));
         self.resolve(present)?;
         Ok(values)
+    }
+
+    pub fn get_part(
+        &self,
+        key: &[u8],
+        checksums: &PageChecksums,
+        range: Range<usize>,
+    ) -> Result<Option<Bytes>, StorageError> {
+        let Some(stored) = self.stored(key)?.filter(|_| holds_contents(key)) else { return Ok(None) };
+        read_part(&self.files, (key, Pointer::decode(key, &stored)?), checksums, range)
     }
 
     /// Replaces the pointers among `entries` with the values that they point to.

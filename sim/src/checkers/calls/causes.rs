@@ -170,13 +170,13 @@ impl<'b, 'a> Suspect<'b, 'a> {
         let is_repeated = logged.step.events.iter().any(|event| matches!(event, Event::Repeated));
         // A registration over HTTP assigns a client that exists, and reports that it did.
         let is_assignment = matches!(operation, Operation::AssignServer { .. });
+        // A bulk action that has changed no job has had no effect, so its client may repeat it.
         let is_idle_step = matches!(
+            logged.result(),
+            Some(Ok(restante_model::Response::Operated(Outcome::Changed { changed: 0, .. })))
+        ) || matches!(
             logged.partial_outcome(),
-            Some(
-                Outcome::Removed { messages: 0, .. }
-                    | Outcome::Redriven { moved: 0, .. }
-                    | Outcome::Changed { changed: 0, .. }
-            )
+            Some(Outcome::Removed { messages: 0, .. } | Outcome::Redriven { moved: 0, .. })
         );
         if logged.error().is_some() || is_repeated || is_assignment || is_idle_step || !operation.is_remembered() {
             return Ok(());

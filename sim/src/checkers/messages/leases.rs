@@ -224,8 +224,9 @@ impl Pending<'_> {
             self.leased_until = Some(context.now_ms() + context.settings(queue).map_or(0, |it| it.lease_ms));
         }
         self.is_stopped = true;
-        // Timers fire before the commands of their entry.
-        let timeout_ms = settings_of(context.before, queue).and_then(|it| it.job_timeout_ms);
+        // Timers fire before the commands of their entry, and again at its end if it has ended a connection.
+        let state = if matches!(context.step.cause, Cause::EndOfEntry) { context.after } else { context.before };
+        let timeout_ms = settings_of(state, queue).and_then(|it| it.job_timeout_ms);
         let is_due = timeout_ms.is_some_and(|millis| self.leased_at.saturating_add(millis) <= context.now_ms());
         ensure(!has_timed_out || is_due, || (OnTime, "a job timed out before its timeout had passed"))
     }

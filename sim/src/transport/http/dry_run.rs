@@ -35,7 +35,7 @@ pub(super) fn request(request: &DryRunRequest) -> Option<Request> {
 
 /// The answer, with placeholders for `rejection` and `unmatched`.
 pub(super) fn answer(json: &Value) -> Decoded<Value> {
-    let target = |it: &Value| Ok(pick(it, "fate place is_offline=offline"));
+    let target = |it: &Value| Ok(pick(it, "outcome place is_offline=offline"));
     let route = |it: &Value| Ok(merge(pick(it, "kind exchange key to status"), json!({ "unmatched": {} })));
     let lists = json!({
         "targets": each(&json["targets"], target)?,

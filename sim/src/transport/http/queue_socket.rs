@@ -50,6 +50,7 @@ impl QueueSocket {
         let request = route!("GET /v1/queues/{queue}/socket", queue)
             .query(merge(query, json!(label)))
             .query(json!({ "shares_process": api.maybe(api.chance(0.5)) }))
+            .query(json!({ "linger_acks": api.maybe(true) }))
             .query(json!({ "confirms_stops": (api.ctx.plan.mix.deploys > 0).then_some(false) }))
             .retry(Retry::Never);
         let request = HANDSHAKE.into_iter().fold(request, |request, (name, value)| request.header(name, value));

@@ -1,5 +1,6 @@
 //! Receiving and settling the messages of a queue one request at a time.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,8 +13,9 @@ use restante_proto::routing::ConnectionId;
 use restante_proto::wire::client::Delivery;
 use restante_proto::{ConsumerId, ErrorCode, Id, Name, Tag, limits};
 use restante_runtime as runtime;
-use restante_runtime::Instant;
+use restante_runtime::{Instant, Probe};
 use restante_state::{PendingRun, Response, StateMachine};
+use tokio::sync::Notify;
 
 use crate::api::security::access::Request;
 use crate::api::session::RequestSession;
@@ -87,7 +89,26 @@ impl Drop for Claim {
         let others = waiters.receiving.remove(&self.queue).unwrap_or(0).saturating_sub(self.messages);
         waiters.receiving.extend((others > 0).then_some((self.queue, others)));
         // The receive may have taken fewer messages than it asked for.
-        waiters.wake(self.queue);
+        waiters.wake_receiver(self.queue);
+    }
+}
+
+/// A receive among those that wait for one queue. Dropping it wakes the next of them.
+struct Receiver<'a> {
+    registry: &'a SessionRegistry,
+    queue: Id,
+    wake: Arc<Notify>,
+}
+
+impl<'a> Receiver<'a> {
+    fn new(registry: &'a SessionRegistry, queue: Id) -> Self {
+        Self { registry, queue, wake: registry.lock().watchers.add_receiver(queue) }
+    }
+}
+
+impl Drop for Receiver<'_> {
+    fn drop(&mut self) {
+        self.registry.lock().watchers.remove_receiver(self.queue);
     }
 }
 
@@ -178,26 +199,30 @@ impl RequestSession {
     ) -> Result<Option<Claim>, RequestError> {
         let registry = &self.node.registry;
         let address = Address::Queue(queue.clone());
-        loop {
-            let is_last = self.must_answer(deadline);
-            let (max_messages, _) = self.response_limits();
-            let change = {
-                let state = self.state();
-                let id =
-                    state.id_of(self.namespace(), &address).ok_or(RequestError::Rejected(ErrorCode::NoSuchQueue))?;
-                // Watch first, because a claim ends without the state's lock.
-                let change = self.next_change(id);
-                let claimed = registry.lock().watchers.receiving.get(&id).copied().unwrap_or(0);
-                if state.leasable_in(self.namespace(), queue).unwrap_or(0) > if is_last { 0 } else { claimed } {
-                    return Ok(Some(Claim::new(registry.clone(), id, wanted.min(max_messages) as u64)));
+        let find = || self.state().id_of(self.namespace(), &address);
+        // A queue that is deleted and created again has another id.
+        while let Some(id) = find() {
+            let receiver = Receiver::new(registry, id);
+            while find() == Some(id) {
+                let mut woken = pin!(receiver.wake.notified());
+                woken.as_mut().enable();
+                let is_last = self.must_answer(deadline);
+                let (max_messages, _) = self.response_limits();
+                {
+                    let state = self.state();
+                    let claimed = registry.lock().watchers.receiving.get(&id).copied().unwrap_or(0);
+                    if state.leasable_in(self.namespace(), queue).unwrap_or(0) > if is_last { 0 } else { claimed } {
+                        return Ok(Some(Claim::new(registry.clone(), id, wanted.min(max_messages) as u64)));
+                    }
                 }
-                change
-            };
-            if is_last {
-                return Ok(None);
+                if is_last {
+                    return Ok(None);
+                }
+                let _ = runtime::timeout(deadline.saturating_duration_since(runtime::now()), woken).await;
+                runtime::probe(Probe::ReceiveWoken);
             }
-            change.wait(deadline).await;
         }
+        Err(RequestError::Rejected(ErrorCode::NoSuchQueue))
     }
 
     async fn lease(

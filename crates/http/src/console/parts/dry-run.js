@@ -19,7 +19,7 @@ function Section({ title, items, note }) {
 /** Runs `request`, which is the body of `POST /v1/dry-run`, and returns the view of its result. */
 export async function dryRun(request) {
   const { summary, rejection, unroutable, targets, more_targets, routes, misses } = await ensure("POST", "dry-run", request);
-  const isStored = ({ fate }) => fate === "delivered" || fate === "retained";
+  const isStored = ({ outcome }) => outcome === "delivered" || outcome === "retained";
   const target = (it) => ({ subject: place(it.place), text: it.text, tone: isStored(it) ? "good" : "bad" });
   const route = (tone) => (it) => ({ subject: `${it.title} → ${place(it.to)}`, text: it.text, tone: it.status === "followed" ? "muted" : tone });
   const tone = rejection ? "bad" : unroutable || !targets.every(isStored) ? "warning" : "info";

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use restante_proto::request::command::Headers;
-use restante_proto::routing::dry_run::{self, DryRunFate, DryRunPlace, DryRunRouteKind, DryRunSource, DryRunStatus};
+use restante_proto::routing::dry_run::{self, DryRunOutcome, DryRunPlace, DryRunRouteKind, DryRunSource, DryRunStatus};
 use restante_proto::routing::headers::{EXCHANGE, ROUTING_KEY};
 use restante_proto::{NameKind, limits};
 use serde::{Deserialize, Serialize};
@@ -94,10 +94,10 @@ pub struct DryRunTarget {
     /// The target.
     pub place: DryRunPlace,
     /// What would happen to its copy.
-    pub fate: DryRunFate,
+    pub outcome: DryRunOutcome,
     /// Whether it is an offline MQTT session, or a shared subscription whose members are all offline.
     pub offline: bool,
-    /// Describes the fate for a person.
+    /// Describes the outcome for a person.
     pub text: String,
 }
 
@@ -151,7 +151,7 @@ impl From<dry_run::DryRun> for DryRun {
         let target = |it: dry_run::DryRunTarget| DryRunTarget {
             text: it.text().to_owned(),
             place: it.place,
-            fate: it.fate,
+            outcome: it.outcome,
             offline: it.is_offline,
         };
         Self {

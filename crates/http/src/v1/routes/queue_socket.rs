@@ -70,6 +70,8 @@ const FEATURES: &[&str] = &["decline", "max_attempts", "confirms_stops"];
              an attempt only for a suspect."),
         ("confirms_stops" = Option<bool>, Query, description = "Whether a cancelled job keeps its key and its slot until the client \
              settles its lease, or that expires. Extend the lease until the handler has ended, and then return it."),
+        ("linger_acks" = Option<bool>, Query, description = "Whether the server may hold an ack for up to 5 ms while nothing waits for \
+             it, so that it shares the disk write of the next message. Set it unless the client waits for each `settled` frame."),
     ),
     responses(
         (status = 101, description = "A WebSocket.", body = QueueServerFrameSchema),
@@ -86,10 +88,13 @@ pub(super) async fn upgrade(
     let QueuePath(queue) = QueuePath::parse(&parameters)?;
     let query = Query::from_uri(request.uri());
     let (response, upgraded) = socket::upgrade(&caller, &mut request)?;
-    let prepared = attach_command(&caller, &queue, &query, &context.remote()).map(|it| (it, push_permit(&caller)));
+    let prepared = attach_command(&caller, &queue, &query, &context.remote())
+        .and_then(|attach| Ok((attach, query.flag("linger_acks")?, push_permit(&caller)?)));
     match prepared {
-        Ok((attach, Ok(permit))) => context.upgrade.set(serve(caller, upgraded, attach, permit)),
-        Err(problem) | Ok((_, Err(problem))) => context.upgrade.set(socket::reject(caller, upgraded, problem)),
+        Ok((attach, lingers_acks, permit)) => {
+            context.upgrade.set(serve(caller, upgraded, attach, lingers_acks, permit))
+        }
+        Err(problem) => context.upgrade.set(socket::reject(caller, upgraded, problem)),
     }
     Ok(response)
 }
@@ -118,10 +123,11 @@ fn attach_command(caller: &Caller, queue: &Name, query: &Query, remote: &str) ->
 }
 
 /// Completes the upgrade and serves the connection until it closes.
-async fn serve(caller: Caller, upgraded: HyperWebsocket, attach: Bytes, _permit: PushPermit) {
+async fn serve(caller: Caller, upgraded: HyperWebsocket, attach: Bytes, lingers_acks: bool, _permit: PushPermit) {
     let Some(mut stream) = socket::open(&caller, upgraded).await else { return };
     let ending = match caller.open_pipeline(None) {
         Ok(pipeline) => {
+            pipeline.set_lingers_acks(lingers_acks);
             let mut connection = Connection {
                 caller: &caller,
                 pipeline: &pipeline,

@@ -83,15 +83,20 @@ impl Model {
         Ok(id)
     }
 
+    /// A bound consumer gets nothing more, and is due to end.
+    pub(in crate::rules) fn abandon_consumer(&mut self, id: ConsumerId) {
+        self.cancel_consumer(id);
+        self.lose_consumer(id, true);
+        self.consumers[&id].life = Life::Lost { until: Time(0), since: Time(0), max_ms: 0 };
+    }
+
     /// Its consumers get nothing more, and are due to end. Its exclusive queues are due to be deleted.
     pub(in crate::rules) fn end_connection(&mut self, connection: ConnectionId) {
         let Connection { server, .. } = self.connections.take(&connection).expect("the connection is open");
         self.emit(Event::ConnectionEnded { connection, server });
         self.close_producer(connection);
         for id in self.bound_to(connection) {
-            self.cancel_consumer(id);
-            self.lose_consumer(id, true);
-            self.consumers[&id].life = Life::Lost { until: Time(0), since: Time(0), max_ms: 0 };
+            self.abandon_consumer(id);
         }
         for id in self.destinations.keys_where(|it| it.queue.exclusive_to() == Some(connection)) {
             self.abandon(id, self.now.elapsed);

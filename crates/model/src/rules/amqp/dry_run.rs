@@ -7,7 +7,7 @@ use restante_proto::limits::{DRY_RUN_LISTED_MAX, DRY_RUN_MISSES_MAX};
 use restante_proto::messaging::session::is_hidden;
 use restante_proto::request::command::encode_content;
 use restante_proto::routing::dry_run::{
-    Distance, DryRun, DryRunFate, DryRunPlace, DryRunPlaceKind, DryRunRequest, DryRunRoute, DryRunRouteKind,
+    Distance, DryRun, DryRunOutcome, DryRunPlace, DryRunPlaceKind, DryRunRequest, DryRunRoute, DryRunRouteKind,
     DryRunSource, DryRunStatus, DryRunTarget,
 };
 use restante_proto::routing::headers::{self, Envelope};
@@ -154,18 +154,18 @@ impl Model {
     }
 
     fn targets_of(&self, route: &Route, without_share: &[Id]) -> Vec<(Id, DryRunTarget)> {
-        let fate = |id: &Id| match id {
-            _ if route.overfull.contains(id) => DryRunFate::BlocksPublisher,
-            _ if route.suspended.contains(id) => DryRunFate::Suspended,
-            _ if route.skipped.contains(id) => DryRunFate::SkippedFull,
-            _ if without_share.contains(id) => DryRunFate::SkippedShare,
-            _ if route.dead_lettering.contains(id) => DryRunFate::DeadLettered,
-            _ if route.logs.contains(id) => DryRunFate::Retained,
-            _ => DryRunFate::Delivered,
+        let outcome = |id: &Id| match id {
+            _ if route.overfull.contains(id) => DryRunOutcome::BlocksPublisher,
+            _ if route.suspended.contains(id) => DryRunOutcome::Suspended,
+            _ if route.skipped.contains(id) => DryRunOutcome::SkippedFull,
+            _ if without_share.contains(id) => DryRunOutcome::SkippedShare,
+            _ if route.dead_lettering.contains(id) => DryRunOutcome::DeadLettered,
+            _ if route.logs.contains(id) => DryRunOutcome::Retained,
+            _ => DryRunOutcome::Delivered,
         };
         let target = |id: &Id| {
             let of = &self.destinations[id];
-            (*id, DryRunTarget { fate: fate(id), place: place(of), is_offline: self.is_offline(of) })
+            (*id, DryRunTarget { outcome: outcome(id), place: place(of), is_offline: self.is_offline(of) })
         };
         route.recipients.iter().chain(&route.skipped).chain(&route.logs).map(target).collect()
     }

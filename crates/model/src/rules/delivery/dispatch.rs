@@ -42,7 +42,7 @@ impl Model {
 
     pub(in crate::rules) fn leases_allowed(&self, of: &Destination) -> u64 {
         let is_paused = self.is_paused(of) || self.paused_at.is_some() || of.queue.is_collecting_slots();
-        if is_paused || of.purge.is_some() { 0 } else { self.allowance(of).0 }
+        if is_paused || of.purge.is_some() || self.has_returning_consumer(of.id) { 0 } else { self.allowance(of).0 }
     }
 
     /// Shares the ready messages equally among the consumers that have credit, in turn.

@@ -33,11 +33,11 @@ pub(crate) struct ConsumerOptions {
 }
 
 impl ModelConsumer {
-    fn change_prefetch(&mut self, PrefetchChange { revision, prefetch }: PrefetchChange) {
+    fn change_prefetch(&mut self, PrefetchChange { revision, prefetch }: PrefetchChange, prefetch_max: u32) {
         if revision > self.prefetch_revision {
             self.prefetch_revision = revision;
-            self.attachment.prefetch = prefetch.min(limits::PREFETCH_MAX);
-            self.highest_prefetch = self.highest_prefetch.max(self.attachment.prefetch);
+            self.attachment.prefetch = prefetch.min(prefetch_max);
+            self.highest_prefetch = self.highest_prefetch.max(prefetch.min(limits::PREFETCH_MAX));
         }
     }
 
@@ -285,7 +285,8 @@ impl Model {
         }
         self.start_timeouts(id, started);
         self.consumers[&id].report_started(started);
-        prefetch.into_iter().for_each(|change| self.consumers[&id].change_prefetch(change));
+        let prefetch_max = if self.may_hold_many(id) { limits::BOUND_PREFETCH_MAX } else { limits::PREFETCH_MAX };
+        prefetch.into_iter().for_each(|change| self.consumers[&id].change_prefetch(change, prefetch_max));
         let lease_ms = self.lease_ms(id);
         let mut statuses = Vec::new();
         for (tags, mut settlement) in settlements.iter().cloned() {
@@ -507,19 +508,53 @@ impl Model {
         self.issue_receipts();
     }
 
+    /// Whether a consumer may hold more leases than one entry can return.
+    fn may_hold_many(&self, id: ConsumerId) -> bool {
+        self.consumers[&id].bound.is_some() && !self.follows_release_0_3()
+    }
+
+    /// Ends the leases with these `tags`, and returns whether the entry has ended all. It always ends the first.
+    fn lapse_within_budget(&mut self, id: ConsumerId, tags: Vec<Tag>, cause: Ending) -> bool {
+        let among = self.consumers[&id].leases.size();
+        let is_stopped = self.may_hold_many(id) && self.stop_of(Work::Leases, self.log_of(id)).is_some();
+        for (index, tag) in tags.into_iter().enumerate() {
+            if index > 0 && is_stopped && !self.reaches_in(Work::Leases, id, tag.0) {
+                return false;
+            }
+            self.lapse(id, tag, cause, among);
+        }
+        true
+    }
+
+    /// Whether a dead consumer of a queue has returned only a part of its leases. The queue leases nothing meanwhile.
+    pub(crate) fn has_returning_consumer(&self, queue: Id) -> bool {
+        let mut bound = self.consumers.values().filter(|it| it.queue.id == queue && it.bound.is_some());
+        bound.any(|it| matches!(it.life, Life::Lost { since, .. } if since > Time(0)))
+    }
+
     pub(in crate::rules) fn expire_leases(&mut self) {
         let now = self.now.elapsed;
         for id in due_in_order(&self.consumers, now, ModelConsumer::next_check) {
             if !self.fires(Work::Leases, self.consumers[&id].next_check(), id) {
                 break;
             }
-            if matches!(self.consumers[&id].life, Life::Lost { until, .. } if until <= now) {
-                self.end_consumer(id, Ending::Died);
+            let consumer = &self.consumers[&id];
+            let has_died = matches!(consumer.life, Life::Lost { until, .. } if until <= now);
+            let cause = if has_died { Ending::Died } else { Ending::Expired };
+            let tags = consumer.leases.keys_where(|lease| has_died || lease.deadline <= now);
+            if !self.lapse_within_budget(id, tags, cause) {
+                let next = later(now, 1);
+                let consumer = &mut self.consumers[&id];
+                consumer.check_at = consumer.check_at.map(|at| at.max(next));
+                if has_died {
+                    consumer.life = Life::Lost { until: next, since: next, max_ms: 0 };
+                }
+                self.consumer_changed(id);
                 continue;
             }
-            let among = self.consumers[&id].leases.size();
-            for tag in self.consumers[&id].leases.keys_where(|lease| lease.deadline <= now) {
-                self.lapse(id, tag, Ending::Expired, among);
+            if has_died {
+                self.end_consumer(id, cause);
+                continue;
             }
             self.stop_timed_out(id);
             self.consumers[&id].check_at = self.consumers[&id].first_deadline();

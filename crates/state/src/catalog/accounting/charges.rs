@@ -180,6 +180,7 @@ impl Catalog {
             }
             Charged::Record(
                 DirtyKey::Settings(_)
+                | DirtyKey::LeasePage(..)
                 | DirtyKey::EndedFilters(_)
                 | DirtyKey::Connection(_)
                 | DirtyKey::Will(_)

@@ -33,6 +33,11 @@ impl Budget {
         self.of_cluster.map(|(_, limit)| limit).into_iter().chain(self.quota).min()
     }
 
+    /// The budget that is left once the namespace holds `amount` more.
+    pub fn after_adding(self, amount: u64) -> Self {
+        Self { used: self.used.saturating_add(amount), ..self }
+    }
+
     /// The namespace's own limit, if it is reached. One command may overshoot it, which harms no
     /// other namespace.
     pub fn reached_quota(&self) -> Option<u64> {

@@ -10,11 +10,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use restante_proto::limits::OBJECT_COST_BYTES;
-use restante_proto::routing::{BUILT_IN_EXCHANGES, Binding, ExchangeDeclaration, ExchangeKind, Value};
+use restante_proto::routing::arguments::HeaderMatch;
+use restante_proto::routing::{BUILT_IN_EXCHANGES, Binding, ExchangeDeclaration, ExchangeKind, Value, WHEN_FULL};
 use restante_proto::{Id, Name, NamespaceId};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
+use super::binding_headers::{BindingHeaders, HeaderPath};
 use super::binding_keys::BindingKeys;
 use crate::catalog::security::co_owners::CoOwners;
 use crate::entry::actor::Principal;
@@ -55,6 +57,23 @@ pub(crate) struct StoredBinding {
 impl StoredBinding {
     fn lists(&self) -> [BindingList; 3] {
         [BindingList::All(self.namespace), BindingList::From(self.source), BindingList::To(self.target)]
+    }
+
+    /// The arguments that are compared with headers.
+    pub fn compared_arguments(&self, mode: HeaderMatch) -> impl Iterator<Item = (&String, &Value)> {
+        let includes_x = matches!(mode, HeaderMatch::AllWithX | HeaderMatch::AnyWithX);
+        let is_setting = |name: &str| name == "x-match" || (name == WHEN_FULL && self.may_skip);
+        let is_compared = move |name: &str| !is_setting(name) && (includes_x || !name.starts_with("x-"));
+        self.binding.arguments.iter().filter(move |(name, _)| is_compared(name))
+    }
+
+    /// The sets of headers of which a message must have one, if the source is a headers exchange.
+    fn header_paths(&self) -> Vec<HeaderPath<'_>> {
+        match HeaderMatch::of(&self.binding.arguments) {
+            Ok(mode @ (HeaderMatch::All | HeaderMatch::AllWithX)) => vec![self.compared_arguments(mode).collect()],
+            Ok(mode) => self.compared_arguments(mode).map(|argument| vec![argument]).collect(),
+            Err(_) => Vec::new(),
+        }
     }
 }
 
@@ -109,6 +128,8 @@ pub(crate) struct Exchanges {
     /// The copies of each binding, oldest first. Nothing in it is empty.
     lists: FxHashMap<BindingList, BTreeMap<Arc<Binding>, Vec<Id>>>,
     keys: FxHashMap<Id, BindingKeys>,
+    /// Lists the bindings of every kind of exchange, because the kind of a source that was deleted is unknown.
+    headers: FxHashMap<Id, BindingHeaders>,
     bindings_by_owner: FxHashMap<Principal, u64>,
     bindings_by_namespace: FxHashMap<NamespaceId, u64>,
     bindings: u64,
@@ -166,6 +187,10 @@ impl Exchanges {
 
     pub fn keys(&self, exchange: Id) -> Option<&BindingKeys> {
         self.keys.get(&exchange)
+    }
+
+    pub fn headers(&self, exchange: Id) -> Option<&BindingHeaders> {
+        self.headers.get(&exchange)
     }
 
     pub fn find(&self, namespace: NamespaceId, name: &str) -> Option<Exchange<'_>> {
@@ -237,6 +262,9 @@ impl Exchanges {
                     self.lists.entry(list).or_default().entry(it.binding.clone()).or_default().push(id);
                 }
                 self.keys.entry(it.source).or_default().insert(&it.binding.key, id);
+                for path in it.header_paths() {
+                    self.headers.entry(it.source).or_default().insert(&path, id);
+                }
                 *self.bindings_by_owner.entry(it.owner).or_default() += 1;
                 *self.bindings_by_namespace.entry(it.namespace).or_default() += 1;
                 self.bindings += 1;
@@ -261,6 +289,9 @@ impl Exchanges {
                     });
                 }
                 shrink(&mut self.keys, it.source, |keys| keys.remove(&it.binding.key, id));
+                for path in it.header_paths() {
+                    shrink(&mut self.headers, it.source, |headers| headers.remove(&path, id));
+                }
                 shrink(&mut self.bindings_by_owner, it.owner, |count| *count -= 1);
                 shrink(&mut self.bindings_by_namespace, it.namespace, |count| *count -= 1);
                 self.bindings -= 1;

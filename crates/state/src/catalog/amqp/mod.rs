@@ -1,5 +1,6 @@
 //! The objects of AMQP: connections, exchanges, bindings and declared queues.
 
+pub(super) mod binding_headers;
 pub(super) mod binding_keys;
 pub(crate) mod connections;
 pub(crate) mod declared;

@@ -1,7 +1,6 @@
 //! The consumers of all queues, with their leases.
 //!
-//! Leases are bounded by each consumer's prefetch, so they are part of the catalog. They are stored as ranges of tags:
-//! leasing or acking a run costs the same as one message.
+//! Leases are bounded by each consumer's prefetch, so they are part of the catalog.
 //!
 //! A consumer is remembered for a while after it has ended, so that a retried ack still finds its first outcome.
 //! Consumer ids here are without the cluster's id base.
@@ -17,6 +16,7 @@ use restante_proto::{Id, Name, RequestId, Tag, Time};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
+use super::leases::{Lease, Leases, Stop, as_list};
 use super::watch::LeaseWatch;
 use crate::catalog::attachment::Attachment;
 use crate::entry::actor::Principal;
@@ -30,60 +30,6 @@ const ENDED_CONSUMER_MS: u64 = 15 * 60 * 1000;
 
 /// Ranges of unacked, ended leases that a consumer remembers. While it runs, it remembers two more per unit of prefetch.
 const ENDINGS_MIN: usize = 64;
-
-/// Leases with consecutive tags on consecutive offsets.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Lease {
-    /// A message's offset minus its tag, wrapping.
-    pub shift: u64,
-    pub deadline: Time,
-    /// Whether the jobs were cancelled, and the consumer is yet to confirm that their code has ended.
-    #[serde(default, with = "restante_proto::release::v0_3")]
-    pub is_cancelled: bool,
-    #[serde(default, with = "restante_proto::release::v0_3")]
-    pub granted_at: Option<Time>,
-    /// Set if the consumer must stop the jobs, and can no longer extend the leases. `is_cancelled` is then set too, because that
-    /// is what the consumer is told.
-    #[serde(default, with = "restante_proto::release::v0_4")]
-    pub stop: Option<Stop>,
-    /// The time from which the queue's job timeout counts, if that is not `granted_at`.
-    #[serde(default, with = "restante_proto::release::v0_4")]
-    pub timed_from: Option<Time>,
-}
-
-/// What happens to a stopped job when its lease ends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Stop {
-    /// It is cancelled.
-    Cancel,
-    /// It is ready again.
-    Requeue,
-    /// Its attempt fails, because it has reached the job timeout.
-    Timeout,
-    /// Its attempt fails, because its consumer was disconnected and its queue never starts a job twice.
-    Disconnect,
-}
-
-impl Lease {
-    fn status(self) -> LeaseStatus {
-        if self.is_cancelled { LeaseStatus::Cancelled } else { LeaseStatus::Leased }
-    }
-
-    /// What happens to the jobs when the leases end, if their consumer was told to stop them.
-    pub fn pending_stop(self) -> Option<Stop> {
-        self.stop.or(self.is_cancelled.then_some(Stop::Cancel))
-    }
-
-    /// The time from which the queue's job timeout counts.
-    pub fn timed_from(self) -> Option<Time> {
-        self.timed_from.or(self.granted_at)
-    }
-
-    /// The offsets of the leases with these tags.
-    pub fn offsets(self, tags: &Range<u64>) -> Range<u64> {
-        tags.start.wrapping_add(self.shift)..tags.end.wrapping_add(self.shift)
-    }
-}
 
 pub(crate) fn tags_of(range: &Range<u64>) -> Tags {
     Tags { first: Tag(range.start), last: Tag(range.end - 1) }
@@ -127,7 +73,7 @@ pub(crate) struct QueueConsumer {
     pub reports_starts: bool,
     pub shares_process: bool,
     pub label: ConsumerLabel,
-    /// The revision of the last change to its prefetch, and the highest prefetch that it has had.
+    /// The revision of the last change to its prefetch, and the highest prefetch that it has had, up to `PREFETCH_MAX`.
     pub prefetch_revision: u64,
     pub highest_prefetch: u32,
     /// Whether it holds a group of suspects, so that it gets nothing else.
@@ -138,8 +84,7 @@ pub(crate) struct QueueConsumer {
     /// The application has been given the messages up to this tag.
     pub started: u64,
     /// The running leases by tag, and their number.
-    #[serde(with = "as_list")]
-    pub leases: RangeMap<u64, Lease>,
+    pub leases: Leases,
     pub held: u64,
     /// No lease has an earlier deadline. Extensions and acks do not update it.
     pub check_at: Option<Time>,
@@ -159,6 +104,9 @@ pub(crate) struct QueueConsumer {
     /// Whether an operator has disconnected it. It cannot resume, and ends with its last lease.
     #[serde(default, with = "restante_proto::release::v0_4")]
     pub is_disconnected: bool,
+    /// Whether its leases are stored in pages. That is never undone.
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub has_lease_pages: bool,
     #[serde(skip)]
     pub watch: LeaseWatch,
 }
@@ -198,6 +146,20 @@ impl QueueConsumer {
     pub fn stalled_ms(&self, now: Time) -> u64 {
         let is_idle = self.held == 0 || (self.bound.is_some() && self.credit() > 0);
         if is_idle { 0 } else { now.0.saturating_sub(self.progress_at.0) }
+    }
+
+    /// Leaves the return of further leases to the next entry. They are then due after those of all other consumers.
+    pub fn continue_return_after(&mut self, now: Time, has_died: bool) {
+        let next = Time(now.0.saturating_add(1));
+        self.check_at = self.check_at.map(|at| at.max(next));
+        if has_died {
+            self.life = Life::Lost { until: next, since: next, max_ms: 0 };
+        }
+    }
+
+    /// Whether it has died, and has returned only a part of its leases so far. Until then it is [`Life::ENDING`].
+    fn is_returning(&self) -> bool {
+        self.bound.is_some() && matches!(self.life, Life::Lost { since, .. } if since > Time(0))
     }
 
     /// Cancels a bound consumer.
@@ -242,9 +204,7 @@ impl QueueConsumer {
 
     /// The running leases within `tags`.
     pub fn leases_in(&self, tags: Range<u64>) -> impl Iterator<Item = (Range<u64>, Lease)> {
-        let Range { start, end } = tags;
-        let clamp = move |(tags, lease): (&Range<u64>, &Lease)| (tags.start.max(start)..tags.end.min(end), *lease);
-        self.leases.overlapping(tags).map(clamp).filter(|(tags, _)| !tags.is_empty())
+        self.leases.within(tags)
     }
 
     /// The status of a lease, and a tag before which the following ones have the same status.
@@ -294,32 +254,8 @@ impl QueueConsumer {
             server: self.server().cloned(),
             has_credit: self.credit() > 0,
             is_isolating: self.is_isolating && self.server().is_some(),
+            is_returning: self.is_returning(),
         }
-    }
-}
-
-/// Encodes a [`RangeMap`] as a list. Unlike the crate's own encoding, it rejects an empty range instead of panicking.
-mod as_list {
-    use std::ops::Range;
-
-    use rangemap::RangeMap;
-    use serde::de::Error;
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    pub fn serialize<V: Serialize, S: Serializer>(map: &RangeMap<u64, V>, serializer: S) -> Result<S::Ok, S::Error> {
-        map.iter().collect::<Vec<_>>().serialize(serializer)
-    }
-
-    pub fn deserialize<'de, V, D>(deserializer: D) -> Result<RangeMap<u64, V>, D::Error>
-    where
-        V: Deserialize<'de> + Clone + Eq,
-        D: Deserializer<'de>,
-    {
-        let list = Vec::<(Range<u64>, V)>::deserialize(deserializer)?;
-        if list.iter().any(|(range, _)| range.is_empty()) {
-            return Err(D::Error::custom("empty range"));
-        }
-        Ok(list.into_iter().collect())
     }
 }
 
@@ -332,6 +268,7 @@ struct Filing {
     server: Option<Name>,
     has_credit: bool,
     is_isolating: bool,
+    is_returning: bool,
 }
 
 /// A consumer that is being changed. It must be given back with [`Consumers::put`].
@@ -373,6 +310,7 @@ pub(crate) struct Consumers {
     /// By queue and priority.
     with_credit: BTreeSet<(LogId, Reverse<i32>, Id)>,
     isolating: BTreeSet<Id>,
+    returning: BTreeSet<(LogId, Id)>,
     /// By the time at which a lease or a grace period may end.
     due: BTreeSet<(Time, Id)>,
     ended: BTreeSet<(Time, Id)>,
@@ -422,6 +360,11 @@ impl Consumers {
     /// The connected consumers of all queues that hold a group of suspects.
     pub fn isolating(&self) -> impl Iterator<Item = &QueueConsumer> {
         self.isolating.iter().filter_map(|id| self.get(*id))
+    }
+
+    /// Whether a dead consumer of a queue has returned only a part of its leases. Leasing those would reorder the queue.
+    pub fn has_returning(&self, queue: LogId) -> bool {
+        self.returning.range((queue, Id(0))..=(queue, Id(u64::MAX))).next().is_some()
     }
 
     /// The consumers that have not ended, with their queues.
@@ -497,6 +440,7 @@ impl Consumers {
         let turn = (consumer.queue, Reverse(consumer.bound.map_or(0, |bound| bound.priority)), id);
         refile(&mut self.with_credit, before.has_credit.then_some(turn), after.has_credit.then_some(turn));
         refile(&mut self.isolating, before.is_isolating.then_some(id), after.is_isolating.then_some(id));
+        refile(&mut self.returning, before.is_returning.then_some(queue), after.is_returning.then_some(queue));
         if before.server != after.server {
             if let Some(server) = before.server
                 && self.by_server.get_mut(&server).is_some_and(|ids| ids.remove(&id) && ids.is_empty())

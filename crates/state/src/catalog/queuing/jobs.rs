@@ -8,7 +8,7 @@ use std::io;
 use restante_proto::job::{JobInfo, JobState};
 use restante_proto::{ErrorCode, Id, MessageId};
 
-use super::consumers::Stop;
+use super::leases::Stop;
 use crate::catalog::destination::Destination;
 use crate::catalog::objects::Catalog;
 use crate::entry::actor::Principal;
@@ -216,11 +216,9 @@ impl Catalog {
     /// The consumer that holds the lease on `offset`, and its tag.
     pub(crate) fn holder_of(&self, queue: &Destination, offset: u64) -> Option<(Id, u64)> {
         queue.queue().filter(|queue| queue.leased.contains(&offset))?;
-        self.consumers.of_queue(queue.log_id(), Id(0)).find_map(|id| {
-            let mut leases = self.consumers.get(id)?.leases.iter();
-            let (_, lease) = leases.find(|(tags, lease)| lease.offsets(tags).contains(&offset))?;
-            Some((id, offset.wrapping_sub(lease.shift)))
-        })
+        self.consumers
+            .of_queue(queue.log_id(), Id(0))
+            .find_map(|id| Some((id, self.consumers.get(id)?.leases.tag_of(offset)?)))
     }
 
     /// The key of the dead-letter queue of `queue`, if that exists.

@@ -3,6 +3,7 @@
 pub(crate) mod causes;
 pub(crate) mod consumers;
 pub(crate) mod jobs;
+pub(crate) mod leases;
 pub(super) mod limiter;
 pub(crate) mod queues;
 pub(crate) mod releases;

@@ -3,7 +3,7 @@
 use std::io;
 
 use restante_proto::limits::usage::Resource;
-use restante_proto::limits::{DESTINATION_COST_BYTES, IN_FLIGHT_MAX, QUEUES_MAX};
+use restante_proto::limits::{DESTINATION_COST_BYTES, IN_FLIGHT_MAX, PREFETCH_MAX, QUEUES_MAX};
 use restante_proto::monitoring::explanation::Cause;
 use restante_proto::queue::{
     LeaseStatus, QueueSetting, QueueSettings, RetryPolicy, RetrySetting, default_dead_letter_queue,
@@ -57,7 +57,8 @@ impl Catalog {
         } else if queue.settings.paused || queue.jobs.paused_until > self.time {
             Some(Cause::QueuePaused)
         } else {
-            (destination.details().purge.is_some() || is_regrouping).then_some(Cause::Updating)
+            let is_returning = self.consumers.has_returning(destination.log_id());
+            (destination.details().purge.is_some() || is_regrouping || is_returning).then_some(Cause::Updating)
         }
     }
 
@@ -118,7 +119,8 @@ impl Catalog {
         if self.has_full_results(queue) {
             return (0, QueueLimit::Results);
         }
-        let slots = concurrency_limit.unwrap_or(u64::MAX).min(IN_FLIGHT_MAX).saturating_sub(queue.in_flight);
+        let in_flight_max = if self.rules().allows_many_leases() { IN_FLIGHT_MAX } else { PREFETCH_MAX.into() };
+        let slots = concurrency_limit.unwrap_or(u64::MAX).min(in_flight_max).saturating_sub(queue.in_flight);
         match rate_limit.map(|limit| queue.bucket.tokens(limit, self.time)) {
             Some(tokens) if tokens < slots => (tokens, QueueLimit::Rate),
             _ => (slots, QueueLimit::Concurrency),

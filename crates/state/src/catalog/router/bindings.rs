@@ -8,9 +8,7 @@ use restante_proto::limits::{FANOUT_MAX, OBJECT_COST_BYTES, ROUTE_UNITS_MAX};
 use restante_proto::messaging::sharing::WhenFull;
 use restante_proto::routing::arguments::HeaderMatch;
 use restante_proto::routing::dry_run::DryRunStatus;
-use restante_proto::routing::{
-    Arguments, BindingTarget, ExchangeKind, RouteKind, TOPIC_EXCHANGE, Value, WHEN_FULL, headers,
-};
+use restante_proto::routing::{Arguments, BindingTarget, ExchangeKind, RouteKind, TOPIC_EXCHANGE, Value, headers};
 use restante_proto::security::permission::{Action, Grants, Kind};
 use restante_proto::{Id, NamespaceId};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -60,17 +58,6 @@ pub(super) struct Message<'a> {
     pub is_traced: bool,
 }
 
-/// The arguments of a binding that are compared with headers.
-pub(super) fn compared_arguments(stored: &StoredBinding, mode: HeaderMatch) -> impl Iterator<Item = (&String, &Value)> {
-    let includes_x = matches!(mode, HeaderMatch::AllWithX | HeaderMatch::AnyWithX);
-    let is_setting = |name: &str| name == "x-match" || (name == WHEN_FULL && stored.may_skip);
-    stored
-        .binding
-        .arguments
-        .iter()
-        .filter(move |(name, _)| !is_setting(name) && (includes_x || !name.starts_with("x-")))
-}
-
 /// Whether the header `table` of a message matches one argument. A void argument matches any value.
 pub(super) fn has_header(table: &Arguments, (name, wanted): (&String, &Value)) -> bool {
     table.get(name).is_some_and(|it| *wanted == Value::Void || it == wanted)
@@ -79,7 +66,7 @@ pub(super) fn has_header(table: &Arguments, (name, wanted): (&String, &Value)) -
 /// Whether the header `table` of a message matches the arguments of a binding.
 pub(super) fn matches_headers(stored: &StoredBinding, table: &Arguments) -> bool {
     let Ok(mode) = HeaderMatch::of(&stored.binding.arguments) else { return false };
-    let mut compared = compared_arguments(stored, mode);
+    let mut compared = stored.compared_arguments(mode);
     match mode {
         HeaderMatch::All | HeaderMatch::AllWithX => compared.all(|argument| has_header(table, argument)),
         HeaderMatch::Any | HeaderMatch::AnyWithX => compared.any(|argument| has_header(table, argument)),
@@ -151,6 +138,13 @@ impl<'a> Search<'a> {
         let before = self.queues.len() + self.pending.len();
         match (self.catalog.exchanges.keys(exchange.id), exchange.kind) {
             (None, _) => {}
+            (Some(_), kind @ ExchangeKind::Headers)
+                if self.shares.is_none() && self.catalog.rules().indexes_header_bindings() =>
+            {
+                let table = self.table.get_or_init(|| headers::table(self.message.head));
+                let matching = self.catalog.exchanges.headers(exchange.id).map(|it| it.matching(table, &mut self.work));
+                self.follow(matching.iter().flatten(), kind, path, is_from_topic);
+            }
             (Some(index), kind @ (ExchangeKind::Fanout | ExchangeKind::Headers)) => {
                 self.follow(index.all(), kind, path, is_from_topic);
             }
@@ -241,9 +235,9 @@ impl<'a> Search<'a> {
         grants.as_ref().is_some_and(|grants| grants.may_publish("", queue))
     }
 
-    fn follow(
+    fn follow<'i>(
         &mut self,
-        bindings: impl Iterator<Item = &'a Id>,
+        bindings: impl Iterator<Item = &'i Id>,
         kind: ExchangeKind,
         path: WhenFull,
         is_from_topic: bool,
@@ -287,7 +281,7 @@ impl<'a> Search<'a> {
         true
     }
 
-    /// Whether a binding matches, as far as the index of keys has not decided that.
+    /// Whether a binding matches, as far as an index has not decided that.
     #[inline]
     fn matches(&mut self, stored: &StoredBinding, kind: ExchangeKind) -> bool {
         self.work.spend(1);

@@ -5,7 +5,7 @@ use restante_proto::routing::arguments::HeaderMatch;
 use restante_proto::routing::dry_run::DryRunStatus;
 use restante_proto::routing::{Arguments, ExchangeKind};
 
-use super::bindings::{compared_arguments, has_header, matches_headers, matches_pattern};
+use super::bindings::{has_header, matches_headers, matches_pattern};
 use super::find::{Crossing, Routed, add_bound, add_subscribed, through_bindings};
 use super::subscriptions;
 use super::targets::Found;
@@ -58,7 +58,7 @@ pub(crate) fn mismatch(
         }
         ExchangeKind::Headers if matches_headers(stored, table) => None,
         ExchangeKind::Headers => {
-            let compared = compared_arguments(stored, HeaderMatch::of(&binding.arguments).ok()?);
+            let compared = stored.compared_arguments(HeaderMatch::of(&binding.arguments).ok()?);
             let unmatched = compared.filter(|argument| !has_header(table, *argument));
             Some((DryRunStatus::HeaderMismatch, unmatched.map(|(name, value)| (name.clone(), value.clone())).collect()))
         }

@@ -77,7 +77,8 @@ kinds! {
     Account = [27], V0_2, id_bytes(16);
     Schedule = [28], V0_2, id_bytes(8);
     Globals = [29], V0_3, id_bytes(0);
-    // New kinds of the catalog go here, as `[29, 1]`, `[29, 2]` and so on.
+    LeasePage = [29, 1], V0_4, id_bytes(16);
+    // New kinds of the catalog go here, as `[29, 2]`, `[29, 3]` and so on.
     EndedFilters = [30], V0_3, id_bytes(8);
     /// Describes the message state. It is the last kind that a start loads.
     Messages = [31], V0_2, id_bytes(0);

@@ -12,7 +12,7 @@ use restante_proto::limits::{DRY_RUN_LISTED_MAX, FANOUT_MAX};
 use restante_proto::messaging::session::is_at_most_once;
 use restante_proto::messaging::topic::excess_bytes;
 use restante_proto::routing::dry_run::{
-    DryRun, DryRunFate, DryRunPlace, DryRunPlaceKind, DryRunRequest, DryRunRoute, DryRunRouteKind, DryRunSource,
+    DryRun, DryRunOutcome, DryRunPlace, DryRunPlaceKind, DryRunRequest, DryRunRoute, DryRunRouteKind, DryRunSource,
     DryRunStatus, DryRunTarget,
 };
 use restante_proto::routing::headers::{self, Envelope};
@@ -61,7 +61,7 @@ struct Progress {
 
 struct Judged {
     log: LogId,
-    fate: DryRunFate,
+    outcome: DryRunOutcome,
     is_offline: bool,
 }
 
@@ -113,7 +113,7 @@ impl Progress {
     }
 
     fn list_targets(&mut self, catalog: &Catalog, grants: &Grants, step: &mut ScanStep) -> Result<(), ScanStop> {
-        while let Some(&Judged { log, fate, is_offline }) = self.targets.last() {
+        while let Some(&Judged { log, outcome, is_offline }) = self.targets.last() {
             step.begin_item()?;
             self.targets.pop();
             let destination = catalog.owner_of(log).map(|key| catalog.destinations.get(key));
@@ -123,7 +123,7 @@ impl Progress {
             };
             step.spend(WorkBudget::ROW);
             let listed = &mut self.answer.targets;
-            let target = DryRunTarget { fate, place: place_of(destination), is_offline };
+            let target = DryRunTarget { outcome, place: place_of(destination), is_offline };
             listed.insert(listed.partition_point(|other| *other < target), target);
             self.answer.more_targets += u32::from(listed.len() > DRY_RUN_LISTED_MAX);
             listed.truncate(DRY_RUN_LISTED_MAX);
@@ -169,21 +169,19 @@ fn judge(
         admit(catalog, grants, &mut route, load.bytes)
     };
     let skipped = FxHashSet::from_iter(route.skipped.into_iter().filter(|_| admitted.is_ok()));
-    let fates = verdicts.into_iter().map(|(target, verdict)| {
-        let fate = match verdict {
-            Verdict::Wait => DryRunFate::BlocksPublisher,
-            Verdict::Skip => DryRunFate::SkippedFull,
-            Verdict::Suspended => DryRunFate::Suspended,
-            _ if skipped.contains(&target.key) => DryRunFate::SkippedShare,
-            Verdict::DeadLetter => DryRunFate::DeadLettered,
-            Verdict::Deliver => DryRunFate::Delivered,
+    let outcomes = verdicts.into_iter().map(|(target, verdict)| {
+        let outcome = match verdict {
+            Verdict::Wait => DryRunOutcome::BlocksPublisher,
+            Verdict::Skip => DryRunOutcome::SkippedFull,
+            Verdict::Suspended => DryRunOutcome::Suspended,
+            _ if skipped.contains(&target.key) => DryRunOutcome::SkippedShare,
+            Verdict::DeadLetter => DryRunOutcome::DeadLettered,
+            Verdict::Deliver => DryRunOutcome::Delivered,
         };
-        (target.key, fate)
+        (target.key, outcome)
     });
-    let judged = fates.chain(found.logs.iter().map(|key| (*key, DryRunFate::Retained))).map(|(key, fate)| Judged {
-        log: catalog.destinations.get(key).log_id(),
-        fate,
-        is_offline: catalog.is_offline(key),
+    let judged = outcomes.chain(found.logs.iter().map(|key| (*key, DryRunOutcome::Retained))).map(|(key, outcome)| {
+        Judged { log: catalog.destinations.get(key).log_id(), outcome, is_offline: catalog.is_offline(key) }
     });
     (judged.collect(), admitted.err())
 }

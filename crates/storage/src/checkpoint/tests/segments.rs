@@ -656,3 +656,25 @@ fn released_checkpoint_changes_no_files() {
         assert!(disk.files() == before, "{operation:?}");
     }
 }
+
+#[test]
+fn part_of_a_value_is_read_alone_and_is_verified() {
+    let disk = FaultDisk::new();
+    let watched = WatchedDisk::new(&disk);
+    let checkpoint = Checkpoint::open_with(watched.clone(), SETTINGS).unwrap();
+    checkpoint.flush(&[message(1, 70_000)], b"").unwrap();
+    let value = checkpoint.get(&content_key(1)).unwrap().unwrap();
+    let checksums = PageChecksums::of(&value);
+    let log = watched.log(is_message_segment);
+    for range in [0..1, 4000..4200, value.len() - 1..value.len()] {
+        let part = checkpoint.get_part(&content_key(1), &checksums, range.clone()).unwrap();
+        assert_eq!(part, Some(value.slice(range)));
+    }
+    assert_eq!(sizes(&log, "read"), [4096, 8192, value.len() as u64 % 4096]);
+
+    let mut other = value.to_vec();
+    other[5000] ^= 1;
+    for (key, checksums) in [(1, PageChecksums::of(&other)), (1, PageChecksums::of(&value[1..])), (2, checksums)] {
+        assert_eq!(checkpoint.get_part(&content_key(key), &checksums, 4096..4100).unwrap(), None);
+    }
+}

@@ -1,0 +1,60 @@
+//! Resumes the [blocked publishers](crate::registry::blocked) for which applied entries have made room.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use restante_runtime as runtime;
+use restante_runtime::Probe;
+use restante_state::{PromisedRoom, WorkLimits};
+
+use crate::registry::SessionRegistry;
+use crate::registry::blocked::Blocked;
+use crate::replica::Replica;
+
+/// The pause after each step of a review. It bounds the share of the time that reviews take, and lets the resumed publishers use
+/// their room before the next review.
+const STEP_PAUSE: Duration = Duration::from_millis(25);
+
+/// Reviews all blocked publishers whenever the state has changed or one has arrived. Each review resumes only as many as fit.
+pub(crate) async fn resume_blocked_publishers(replica: Arc<Replica>, registry: Arc<SessionRegistry>) {
+    let blocked = &registry.blocked;
+    loop {
+        while blocked.is_empty() {
+            blocked.arrived.notified().await;
+        }
+        let applied = registry.applied.notified();
+        let mut promised = PromisedRoom::default();
+        let mut position = Some(0);
+        while let Some(after) = position {
+            position = review_step(&replica, &registry, after, &mut promised);
+            runtime::sleep(STEP_PAUSE).await;
+        }
+        // A resumed publisher may not use its room, so the others are reviewed again even without a further entry.
+        if promised.is_empty() {
+            tokio::select! {
+                biased;
+                () = applied => {}
+                () = blocked.arrived.notified() => {}
+            }
+        }
+    }
+}
+
+/// Reviews the publishers after the number `after` within the work budget. Returns the last number if more may follow.
+fn review_step(
+    replica: &Replica,
+    registry: &SessionRegistry,
+    mut after: u64,
+    promised: &mut PromisedRoom,
+) -> Option<u64> {
+    let state = replica.store.state_machine.lock();
+    let mut work = WorkLimits::default().budget();
+    while !work.is_spent() {
+        after = registry.blocked.review_next(after, |Blocked { actor, message, .. }| {
+            let has_room = state.promise_room(actor, (&message.to.target(), &message.content), promised, &mut work);
+            runtime::probe(if has_room { Probe::BlockedPublisherResumed } else { Probe::BlockedPublisherKeptWaiting });
+            has_room
+        })?;
+    }
+    Some(after)
+}
