@@ -2,8 +2,9 @@
 """Measures no-op jobs from enqueue to completion, with one producer process and one worker process.
 
 The producer enqueues as fast as its library allows (`bulk`), or awaits each enqueue before the next (`single`).
-Each measurement starts new servers: three of Restante, or one of Redis with `appendfsync always`. The targets take
-turns in each round. Packages are installed into $PEERS_HOME, and $RESTANTE names the server. See README.md.
+Each measurement starts new servers: three of Restante, or one of Redis with `appendfsync always`. The targets that end
+in `-1` have one Restante server, which is as safe as that Redis. The targets take turns in each round.
+Packages are installed into $PEERS_HOME, and $RESTANTE names the server. See README.md.
 """
 
 import argparse
@@ -41,6 +42,8 @@ class Target(NamedTuple):
     leftovers: list[str] | None = None
     # Further arguments of the script.
     arguments: tuple[str, ...] = ()
+    # The names of the Restante servers.
+    servers: str = "abc"
 
     @property
     def is_node(self):
@@ -49,17 +52,20 @@ class Target(NamedTuple):
 
 TARGETS = {
     "restante-python": Target("python/with_restante.py", 200_000),
+    "restante-python-1": Target("python/with_restante.py", 200_000, servers="a"),
     "celery": Target("python/with_celery.py", 3_000, ["celery", "unacked"]),
     "celery-gevent": Target("python/with_celery_gevent.py", 3_000, ["celery", "unacked"]),
     "dramatiq": Target(
         "python/with_dramatiq.py", 15_000, ["dramatiq:bench", "dramatiq:bench.msgs", "dramatiq:bench.XQ"]
     ),
     "restante-node": Target("node/restante.mjs", 200_000),
+    "restante-node-1": Target("node/restante.mjs", 200_000, servers="a"),
     "bullmq": Target(
         "node/bullmq.mjs", 50_000, [f"bull:bench:{key}" for key in ("wait", "active", "delayed", "failed")]
     ),
 }
 RATIOS = [("restante-python", peer) for peer in ("celery", "celery-gevent", "dramatiq")] + [("restante-node", "bullmq")]
+RATIOS += [(f"{ours}-1", peer) for ours, peer in RATIOS]
 
 
 def run(*command, **options):
@@ -76,7 +82,7 @@ def install(names, wheel):
             run(sys.executable, "-m", "venv", PYTHON.parents[1])
         pip = [PYTHON, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
         run(*pip, "-r", HERE / "tasks/python/requirements.txt")
-        if "restante-python" in names:
+        if any(name.startswith("restante-python") for name in names):
             building = {**os.environ, "CARGO_TARGET_DIR": str(HOME / "target-python")}
             run(*pip, "--force-reinstall", "--no-deps", wheel or REPOSITORY / "clients/python", env=building)
     if any(target.is_node for target in targets):
@@ -94,16 +100,16 @@ def empty_directory(name):
     return directory
 
 
-def restante_cluster(directory):
-    cluster = Cluster(directory=directory)
+def restante_cluster(directory, names="abc"):
+    cluster = Cluster(names, directory=directory)
     for name in cluster.names:
         cluster[name].data = directory / "data" / name
     return cluster
 
 
 @contextmanager
-def restante_servers(directory, jobs):
-    with restante_cluster(directory) as cluster:
+def restante_servers(directory, names, jobs):
+    with restante_cluster(directory, names) as cluster:
         yield cluster.servers
         stats = cluster.api("GET", "queues/bench")["stats"]
         if (stats["counters"]["acked"], stats["ready"], stats["in_flight"]) != (jobs, 0, 0):
@@ -143,7 +149,10 @@ def measure(name, target, jobs):
     The CPU time is that of the clients and servers, with their start. The last value is `None` for a bulk producer.
     """
     directory = empty_directory(f"tasks-{name}")
-    servers = redis_server(directory, target.leftovers) if target.leftovers else restante_servers(directory, jobs)
+    if target.leftovers:
+        servers = redis_server(directory, target.leftovers)
+    else:
+        servers = restante_servers(directory, target.servers, jobs)
     cpu = children_cpu_seconds()
     with servers as address, ExitStack() as stack:
 
