@@ -327,7 +327,7 @@ probes! {
     PresenceCursorUnavailable,
     /// A command overtook the sends of its connection that wait under backpressure.
     CommandOvertookSends,
-    /// Only the pages of a run that hold the wanted messages were read from a message segment.
+    /// Messages were read from disk without the rest of the run (the stored batch) that contains them.
     RunReadInPart,
     /// The ack of a job stayed in the open batch, because nothing waits for it.
     QueueAckLingered,

@@ -20,7 +20,7 @@ use crate::registry::{RegistryState, SessionId, SessionRegistry};
 
 /// How often a queue is announced while a reader waits for one of its results.
 pub(crate) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(250);
-/// How long an announcement counts. It outlasts the interval, so that a series of calls never meets a lingering ack.
+/// How long a queue's acks are not delayed after an announcement. It exceeds the interval, so that there is no gap between two.
 const ANNOUNCEMENT_LIFETIME: Duration = ANNOUNCE_INTERVAL.saturating_mul(2);
 
 /// The settlements in the open batch that are lingering, and the queues whose results are awaited.
@@ -71,7 +71,7 @@ impl LingeringAcks {
     }
 }
 
-/// Counts a reader as waiting for a result of a queue until it is dropped.
+/// A guard that marks a queue as having a client that waits for a job's result, so that the queue's acks are not delayed.
 pub(crate) struct ResultReader<'a> {
     registry: &'a SessionRegistry,
     queue: Id,

@@ -1,4 +1,4 @@
-//! Resumes the [blocked publishers](crate::registry::blocked) for which applied entries have made room.
+//! Resumes [publishers that a quota blocks](crate::registry::blocked), once applied log entries have freed enough capacity.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use crate::registry::SessionRegistry;
 use crate::registry::blocked::Blocked;
 use crate::replica::Replica;
 
-/// The pause after each step of a review. It bounds the share of the time that reviews take, and lets the resumed publishers use
-/// their room before the next review.
+/// The pause after checking one batch of blocked publishers. It bounds the CPU time of the checks, and lets resumed publishers
+/// send before capacity is checked again.
 const STEP_PAUSE: Duration = Duration::from_millis(25);
 
-/// Reviews all blocked publishers whenever the state has changed or one has arrived. Each review resumes only as many as fit.
+/// Checks all blocked publishers whenever the state changes or another one is blocked, and resumes as many as there is capacity for.
 pub(crate) async fn resume_blocked_publishers(replica: Arc<Replica>, registry: Arc<SessionRegistry>) {
     let blocked = &registry.blocked;
     loop {

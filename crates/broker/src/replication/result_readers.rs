@@ -47,7 +47,7 @@ async fn announce(replica: &Replica, id: ReplicaId, member: Member, queues: Vec<
             replica.dialer.link(&member, Some(id), Purpose::LeaderRequest).await.map_err(io::Error::other)?;
         link.request::<_, ()>(peer::RESULTS_AWAITED, &queues, peer::RESULTS_AWAITED).await
     };
-    // A slow link must not be closed and dialled again for each announcement, so the timeout is that of any request.
+    // A timeout closes the peer connection. Use the normal request timeout, so that a slow peer is not reconnected every time.
     let timeout = replica.settings.request_timeout().max(ANNOUNCE_INTERVAL);
     if let Err(error) = runtime::timeout(timeout, call).await.unwrap_or_else(|late| Err(late.into())) {
         tracing::debug!(server = %member.name, %error, "cannot announce the readers of results");

@@ -18,7 +18,7 @@ use crate::catalog::router::{self, Found, Load, Route, Routed};
 use crate::entry::actor::Acting;
 use crate::entry::work::WorkBudget;
 
-/// The room that waiting messages have been promised, and that they have not used yet.
+/// Capacity that is set aside for publishers that were just resumed, so that one check does not resume more than fit.
 #[derive(Debug, Default)]
 pub struct PromisedRoom {
     /// Slots and bytes, by the key of the destination.

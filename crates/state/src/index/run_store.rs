@@ -72,7 +72,7 @@ pub(crate) struct RunStore {
     held_bytes: u64,
     /// Number of runs that are in `entries` and not in the table.
     new_runs: u64,
-    /// The ids of removed contents that may be in the checkpoint.
+    /// The ids of deleted payload records, which the next flush must also delete from the checkpoint.
     removed: Vec<MessageId>,
     /// How many of `removed` the last flush has.
     removals_taken: usize,

@@ -392,7 +392,8 @@ impl Timers {
         Ok(self.table.first(from.row(), to.row())?.map(|([_, _, log, _], _)| LogId(log)))
     }
 
-    /// The earliest deadline in elapsed time, apart from unfinished work and compactions. `now` converts the deadlines that are in UTC.
+    /// When the next timer fires, on the cluster's monotonic clock. `now` converts UTC deadlines to that clock. Timers that
+    /// continue unfinished work or compact a run are left out.
     pub fn next_due(&self, now: Stamp, idempotency_window_ms: u64) -> Option<Time> {
         let deadline = |key: &TimerKey| match key.kind {
             TimerKind::IdempotencyKeys => key.deadline.plus_ms(idempotency_window_ms),

@@ -513,7 +513,7 @@ impl Model {
         self.consumers[&id].bound.is_some() && !self.follows_release_0_3()
     }
 
-    /// Ends the leases with these `tags`, and returns whether the entry has ended all. It always ends the first.
+    /// Ends the leases with these `tags` until the log entry's work budget is spent, but at least one. Returns whether all ended.
     fn lapse_within_budget(&mut self, id: ConsumerId, tags: Vec<Tag>, cause: Ending) -> bool {
         let among = self.consumers[&id].leases.size();
         let is_stopped = self.may_hold_many(id) && self.stop_of(Work::Leases, self.log_of(id)).is_some();

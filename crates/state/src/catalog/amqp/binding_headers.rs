@@ -20,7 +20,7 @@ const ROOT: u64 = 0;
 /// Hashing this many bytes of a header takes one unit of work.
 const HASHED_BYTES_PER_UNIT: u64 = 256;
 
-/// Headers that a message must all have, in the order of their names. A void value stands for any.
+/// The headers that a message needs to match a binding, sorted by name. AMQP's void value matches any value.
 pub(crate) type HeaderPath<'a> = Vec<(&'a String, &'a Value)>;
 
 #[derive(Debug, Default, PartialEq)]
