@@ -3,7 +3,7 @@
 //! `tokio::sync::watch` wakes receivers in an order chosen by tokio's own RNG, so a simulation that used it would not
 //! be reproducible. This channel wakes them in the order in which they started waiting.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::fmt;
 use std::future::poll_fn;
 use std::ops::Deref;
@@ -14,7 +14,7 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 /// Creates a channel that holds the latest value sent, starting with `value`.
 pub fn watch<T>(value: T) -> (WatchSender<T>, WatchReceiver<T>) {
-    let signal = Signal { version: 0, senders: 1, receivers: 1, next_ticket: 0, waiters: BTreeMap::new() };
+    let signal = Signal { version: 0, senders: 1, receivers: 1, next_ticket: 0, waiters: VecDeque::new() };
     let channel = Arc::new(Channel { value: RwLock::new(value), signal: Mutex::new(signal) });
     (WatchSender(Arc::clone(&channel)), WatchReceiver { channel, seen: 0 })
 }
@@ -31,8 +31,14 @@ struct Signal {
     senders: usize,
     receivers: usize,
     next_ticket: u64,
-    /// Pending `changed` calls, oldest first.
-    waiters: BTreeMap<u64, Waker>,
+    /// Pending `changed` calls, by ascending ticket. Raft waits several times for each entry, and a `BTreeMap` made that slow.
+    waiters: VecDeque<(u64, Waker)>,
+}
+
+impl Signal {
+    fn position_of(&self, ticket: u64) -> Option<usize> {
+        self.waiters.binary_search_by_key(&ticket, |(ticket, _)| *ticket).ok()
+    }
 }
 
 /// The other half of a [`watch`] channel has been dropped.
@@ -87,7 +93,7 @@ impl<T> WatchSender<T> {
             signal.version += 1;
             std::mem::take(&mut signal.waiters)
         };
-        waiters.into_values().for_each(Waker::wake);
+        waiters.into_iter().for_each(|(_, waker)| waker.wake());
         true
     }
 
@@ -118,7 +124,7 @@ impl<T> Drop for WatchSender<T> {
         if signal.senders == 0 {
             let waiters = std::mem::take(&mut signal.waiters);
             drop(signal);
-            waiters.into_values().for_each(Waker::wake);
+            waiters.into_iter().for_each(|(_, waker)| waker.wake());
         }
     }
 }
@@ -147,16 +153,20 @@ impl<T> WatchReceiver<T> {
             let mut signal = channel.signal.lock();
             if signal.version != *seen {
                 *seen = signal.version;
+                // The sender has removed all waiters.
+                waiter.ticket = None;
                 return Poll::Ready(Ok(()));
             }
             if signal.senders == 0 {
                 return Poll::Ready(Err(WatchClosed));
             }
-            let ticket = *waiter.ticket.get_or_insert_with(|| {
+            if let Some(position) = waiter.ticket.and_then(|ticket| signal.position_of(ticket)) {
+                signal.waiters[position].1.clone_from(context.waker());
+            } else {
                 signal.next_ticket += 1;
-                signal.next_ticket
-            });
-            signal.waiters.insert(ticket, context.waker().clone());
+                let ticket = *waiter.ticket.insert(signal.next_ticket);
+                signal.waiters.push_back((ticket, context.waker().clone()));
+            }
             Poll::Pending
         })
         .await
@@ -203,7 +213,10 @@ struct Waiter<'a> {
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         // Dropping a waker can drop a task, so it must happen after the lock is released.
-        let waker = self.ticket.and_then(|ticket| self.signal.lock().waiters.remove(&ticket));
+        let waker = self.ticket.and_then(|ticket| {
+            let mut signal = self.signal.lock();
+            signal.position_of(ticket).and_then(|position| signal.waiters.remove(position))
+        });
         drop(waker);
     }
 }

@@ -48,7 +48,7 @@ use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 use crate::replica::clock::ClusterClock;
 use crate::replica::disk::LocalDisk;
-use crate::replica::leadership::Control;
+use crate::replica::leadership::{Control, watch_role_changes};
 use crate::replica::objects::Objects;
 use crate::replication::apply::EffectRouter;
 use crate::replication::blocked::resume_blocked_publishers;
@@ -176,6 +176,7 @@ impl Node {
             host: host.clone(),
             me,
             bootstrap_record: identity.bootstrap.clone(),
+            role_changes: watch_role_changes(&raft),
             raft,
             store: state,
             wal: log,
@@ -271,7 +272,7 @@ impl Node {
         let exit_signal = Arc::new(ExitSignal::default());
         let _tasks = self.spawn_tasks(&exit_signal);
         let replica = &self.replica;
-        let mut metrics = replica.raft.server_metrics();
+        let mut role_changes = replica.role_changes.clone();
         let mut states = replica.raft.metrics();
         let mut role = None;
         let mut member_status = None;
@@ -319,7 +320,7 @@ impl Node {
                 () = replica.store.failure.wait() => {}
                 () = next_state(&mut states) => {}
                 // An error means that Raft has stopped. Its last metrics give the reason, unless it panicked.
-                changed = metrics.changed() => is_gone = changed.is_err(),
+                changed = role_changes.changed() => is_gone = changed.is_err(),
                 // Poll for retirement and forks, which do not change any Raft metric.
                 () = runtime::sleep(Duration::from_millis(500)) => {}
             }

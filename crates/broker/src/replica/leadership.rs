@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use restante_proto::ReplicaId;
 use restante_proto::monitoring::health::Impairment;
 use restante_runtime as runtime;
-use restante_runtime::{Event, Instant, Probe, WatchSender, watch};
+use restante_runtime::{Event, Instant, Probe, WatchReceiver, WatchSender, watch};
 use tokio::time::error::Elapsed;
 
 use crate::controller::Verdict;
-use crate::raft::{RaftWatchReceiver, TypeConfig, timeout_with_allowance};
+use crate::raft::{Raft, RaftWatchReceiver, TypeConfig, timeout_with_allowance};
 use crate::replica::Replica;
 
 /// How long a stopping leader tries to transfer leadership.
@@ -65,7 +65,7 @@ impl Replica {
     pub fn leader(&self) -> LeaderWatch {
         let metrics = self.raft.server_metrics();
         let seen = LeaderWatch::read(&metrics);
-        LeaderWatch { metrics, seen }
+        LeaderWatch { metrics, changes: self.role_changes.clone(), seen }
     }
 
     /// The controller's latest conclusions.
@@ -153,10 +153,34 @@ impl Replica {
     }
 }
 
+/// Returns a channel that signals each change of this replica's vote, role, leader or membership. It closes when Raft stops.
+///
+/// A follower's server metrics also change with every message from its leader, which must not wake all tasks that watch them.
+pub(crate) fn watch_role_changes(raft: &Raft) -> WatchReceiver<()> {
+    let (sender, receiver) = watch(());
+    let mut metrics = raft.server_metrics();
+    runtime::spawn(async move {
+        let mut seen = None;
+        loop {
+            let role = {
+                let metrics = metrics.borrow_and_update();
+                let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
+                (metrics.vote, metrics.state, metrics.current_leader, memberships.map(|it| *it.log_id()))
+            };
+            sender.send_if_modified(|()| seen.replace(role) != Some(role));
+            if metrics.changed().await.is_err() {
+                return;
+            }
+        }
+    });
+    receiver
+}
+
 /// Watches the leader and term. It uses the server metrics, because the full metrics change several times per entry and
 /// are published later.
 pub(crate) struct LeaderWatch {
     metrics: RaftWatchReceiver<openraft::metrics::RaftServerMetrics<TypeConfig>>,
+    changes: WatchReceiver<()>,
     seen: (Option<ReplicaId>, u64),
 }
 
@@ -188,7 +212,7 @@ impl LeaderWatch {
             if self.refresh() {
                 return true;
             }
-            if self.metrics.changed().await.is_err() {
+            if self.changes.changed().await.is_err() {
                 return false;
             }
         }

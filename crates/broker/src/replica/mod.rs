@@ -49,6 +49,8 @@ pub(crate) struct Replica {
     /// The bootstrap record, if this disk is an initial member.
     pub bootstrap_record: Option<BootstrapRecord>,
     pub raft: Raft,
+    /// See [`leadership::watch_role_changes`].
+    pub role_changes: runtime::WatchReceiver<()>,
     pub store: Arc<StateStore>,
     pub wal: Wal,
     pub disk: LocalDisk,
