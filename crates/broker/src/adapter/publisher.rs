@@ -21,6 +21,9 @@ const BLOCKED_BYTES_PER_DELAY: usize = 128 << 10;
 const BUSY_DELAY_MIN: Duration = Duration::from_millis(3);
 /// The number of messages in flight below which only a quota or the budget of entries reduces it.
 const WINDOW_MIN: usize = 16;
+/// After a send has exceeded the budget of its entry, the window keeps its size for this many round trips. Each attempt with a
+/// larger window that fails logs a whole window of messages in vain.
+const BUSY_HOLD_ROUNDS: usize = 16;
 /// The usual size of a send command without its content, in bytes.
 const COMMAND_BYTES: usize = 64;
 
@@ -39,22 +42,28 @@ pub struct Published<T> {
 #[derive(Debug, Clone, Copy)]
 struct Window {
     size: usize,
-    /// Number of outcomes since `size` has changed.
-    outcomes: usize,
+    /// Number of further outcomes before it grows.
+    outcomes_until_growth: usize,
     /// Whether it grows by one for each `size` outcomes, instead of for each outcome. The budget of an entry is the same for the
     /// next one, so doubling the window would exceed it again at once.
     grows_slowly: bool,
 }
 
 impl Window {
-    fn new(size: usize, grows_slowly: bool) -> Self {
-        Self { size, outcomes: 0, grows_slowly }
+    fn new(size: usize) -> Self {
+        Self { size, outcomes_until_growth: 1, grows_slowly: false }
+    }
+
+    /// The window after a send for which its entry had no budget left.
+    fn after_busy(size: usize) -> Self {
+        Self { size, outcomes_until_growth: size.saturating_mul(BUSY_HOLD_ROUNDS), grows_slowly: true }
     }
 
     fn on_outcome(&mut self) {
-        self.outcomes += 1;
-        if !self.grows_slowly || self.outcomes >= self.size {
-            *self = Self::new(self.size.saturating_add(1), self.grows_slowly);
+        self.outcomes_until_growth -= 1;
+        if self.outcomes_until_growth == 0 {
+            self.size = self.size.saturating_add(1);
+            self.outcomes_until_growth = if self.grows_slowly { self.size } else { 1 };
         }
     }
 }
@@ -114,7 +123,7 @@ impl<T> Publisher<T> {
             submitted: 0,
             bytes: 0,
             in_flight_max,
-            window: Window::new(usize::MAX, false),
+            window: Window::new(usize::MAX),
             pause: None,
             last_outcomes: 0,
             last_failed: 0,
@@ -255,14 +264,15 @@ impl<T> Publisher<T> {
             // The next log entry has a new budget, which takes about as many messages as this one did.
             SendFailure::Unavailable(ErrorCode::Busy) => {
                 let delay = BUSY_DELAY_MIN.saturating_mul(2_u32.saturating_pow(self.failed_attempts - 1));
-                (delay.min(RESEND_DELAY), Window::new(self.last_outcomes.min(self.window() / 2).max(1), true))
+                let smaller = if self.failed_attempts == 1 { self.window() - 1 } else { self.window() / 2 };
+                (delay.min(RESEND_DELAY), Window::after_busy(self.last_outcomes.min(smaller).max(1)))
             }
             SendFailure::Blocked(_) => {
                 let for_size = self.messages.front().map_or(0, |it| it.content.len() / BLOCKED_BYTES_PER_DELAY);
                 let factor = self.failed_attempts.min(BLOCKED_DELAY_FACTOR_MAX) + for_size as u32;
-                (RESEND_DELAY * factor, Window::new(1, false))
+                (RESEND_DELAY * factor, Window::new(1))
             }
-            _ => (RESEND_DELAY, Window::new(self.window().div_ceil(2).max(WINDOW_MIN), false)),
+            _ => (RESEND_DELAY, Window::new(self.window().div_ceil(2).max(WINDOW_MIN))),
         };
         self.window = window;
         self.pause = Some(Pause::Until { at: now + delay, is_blocked: matches!(reason, SendFailure::Blocked(_)) });

@@ -98,7 +98,7 @@ fn publisher_logs_little_more_than_the_budget_of_each_entry_admits() {
                 fail(publisher, first + u64::from(admitted), SendFailure::Unavailable(ErrorCode::Busy));
             }
         }
-        assert!(logged < MESSAGES * 3 / 2, "{logged} messages were logged, with {admitted} in an entry");
+        assert!(logged < MESSAGES * 9 / 8, "{logged} messages were logged, with {admitted} in an entry");
     }
 }
 
