@@ -84,6 +84,23 @@ fn ack_shares_its_entry_with_the_next_get() {
 }
 
 #[test]
+fn own_ack_of_the_server_shares_its_entry_with_the_next_publish() {
+    for messages in [20, 200] {
+        let cluster = server_with_queue("{}");
+        let mut client = connect(&cluster);
+        let consume = basic::Consume { queue: "jobs".into(), no_ack: true, ..Default::default() };
+        client.call(1, AMQPClass::Basic(Basic::Consume(consume)));
+        let before = last_index(&cluster);
+        for _ in 0..messages {
+            publish(&mut client, "jobs", b"event");
+            delivery(&mut client);
+        }
+        let entries = last_index(&cluster) - before;
+        assert!(entries < messages * 3 / 2, "{messages} messages for a consumer with no-ack took {entries} entries");
+    }
+}
+
+#[test]
 #[cfg(target_os = "linux")]
 fn job_of_a_group_is_read_without_the_rest_of_its_run() {
     const TURNS: u64 = 50;

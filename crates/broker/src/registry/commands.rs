@@ -158,9 +158,12 @@ impl RegistryState {
                 return self.batcher.push_lingering(author, encoded, runtime::now() + BOOKKEEPING_LINGER);
             }
             // The caller must review it once it can lock the state.
-            Command::Settle { consumer, .. } if self.may_settle_linger(id, principal, command) => {
+            Command::Settle { consumer, ref settlements, .. } if self.may_settle_linger(id, principal, command) => {
                 self.batcher.push_lingering(author, encoded, runtime::now() + LINGER);
-                self.note_lingering(consumer);
+                // A mere report of started jobs holds nothing up. Flushing it would make the ack wait for another entry.
+                if !settlements.is_empty() {
+                    self.note_lingering(consumer);
+                }
                 return self.add_route(ReplyTo::Pipeline(id), principal, command);
             }
             _ => {}
