@@ -54,6 +54,7 @@ pub(in crate::checkers) fn check(
         is_answer_to(query)
             || read.continuations(query).iter().any(is_answer_to)
             || read.is_joined_listing(query)
+            || read.is_overview_in_steps(query)
             || searches::is_page(audit, record, query, answer),
         || {
             let state = audit.state(record.end.known);
@@ -235,6 +236,27 @@ impl Read<'_, '_> {
             page.items = all.items.iter().take(page.items.len()).filter_map(describe).cloned().collect();
             self.is_answer(Answer::Overview(page))
         })
+    }
+
+    /// With a small work budget, a server describes the chosen items of an overview in several steps. Each row must then be that
+    /// of some state, and the choice and the sums must be those of one.
+    fn is_overview_in_steps(&self, query: &Query) -> bool {
+        let Self { audit, record, .. } = *self;
+        let Query::Overview(asked) = query else { return false };
+        let mut choice = self.answer.pattern().clone();
+        let Some(rows) = choice["Overview"]["items"].as_array_mut() else { return false };
+        let is_of_some_state = |row: &Value| {
+            let name = serde::Deserialize::deserialize(&row["name"]).ok();
+            let only = Query::Overview(OverviewQuery { name, ..OverviewQuery::new(asked.listing, Sort::Name) });
+            let answer = &Known::partly(serde_json::json!({ "Overview": { "items": [row] } }));
+            audit.states(record.window()).any(|state| Read { answer, ..*self }.is_answer_in(state, &only))
+        };
+        if audit.plan.mix.work_limit == 0 || !rows.iter().all(is_of_some_state) {
+            return false;
+        }
+        rows.iter_mut().for_each(|row| *row = serde_json::json!({ "name": row["name"] }));
+        let answer = &Known::partly(choice);
+        audit.states(record.window()).any(|state| Read { answer, ..*self }.is_answer_in(state, query))
     }
 
     /// The client library joins the pages of a listing, which reflect different states. Each row must be that of some

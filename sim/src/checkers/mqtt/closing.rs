@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use mqtt_proto::v5::DisconnectReasonCode as Code;
-use restante_model::{Cause, Ending, Event};
-use restante_proto::FeatureLevel;
+use restante_model::{Cause, Ending, Event, Step};
 use restante_proto::messaging::session::{SessionChange, Source};
 use restante_proto::messaging::sharing::Address;
 use restante_proto::request::command::Command;
 use restante_proto::request::operation::Operation;
+use restante_proto::{FeatureLevel, Id};
 
 use super::handshake::expiry_ms;
 use super::socket::disconnect;
@@ -49,16 +49,19 @@ impl Pair<'_> {
                 {
                     reasons.push((Code::AdministrativeAction, entry.at));
                 }
-                if let (Event::Disconnected { link, .. }, Cause::Command(applied)) = (event, &step.cause)
-                    && stay.consumers.iter().any(|own| own.id == link.consumer)
-                    && let Command::Operate { operation: Operation::DisconnectConsumer { .. }, .. } =
-                        applied.command().0
-                {
+                if stay.consumers.iter().any(|own| is_operator_disconnect(step, event, own.id)) {
                     reasons.push((Code::AdministrativeAction, entry.at));
                 }
             }
         }
         reasons
+    }
+
+    /// When an operator has disconnected one of the connection's consumers.
+    pub(super) fn disconnected_at(&self, consumer: Id) -> Option<Duration> {
+        let disconnects = |step: &Step| step.events.iter().any(|event| is_operator_disconnect(step, event, consumer));
+        let mut entries = self.socket.audit.history.ledger.iter().skip(self.stay.attach.position);
+        entries.find(|entry| entry.steps.iter().any(disconnects)).map(|entry| entry.at)
     }
 
     /// Whether the client has subscribed to a queue by its name. Leaving a group can delete such a queue too.
@@ -223,4 +226,10 @@ impl Pair<'_> {
         let violation = self.violation(Honest, end.at, "a session was disconnected in a way that has no cause", "");
         Err(violation.answers(asked.map_or("no DISCONNECT".to_owned(), describe), describe(actual)))
     }
+}
+
+fn is_operator_disconnect(step: &Step, event: &Event, consumer: Id) -> bool {
+    matches!((event, &step.cause), (Event::Disconnected { link, .. }, Cause::Command(applied))
+        if link.consumer == consumer
+            && matches!(applied.command().0, Command::Operate { operation: Operation::DisconnectConsumer { .. }, .. }))
 }

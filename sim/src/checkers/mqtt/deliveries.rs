@@ -400,6 +400,8 @@ impl<'a> Pair<'a> {
             // Closing the connection ends its leases too, but must settle those that were acked.
             let closed = self.stay.detach_of(key.0).map(|it| it.position).or(self.stay.end.map(|end| end.position));
             let settled = held.disposition.map(|(logged, _)| logged.at).or(gone.filter(|_| held.until != closed));
+            // An operator's disconnect requeues the messages of a consumer, also after the client has unsubscribed.
+            let settled = settled.into_iter().chain(self.disconnected_at(key.0)).min();
             self.owe_command("the settlement of an acked message", acked.at, settled)?;
         }
         Ok(())
