@@ -10,9 +10,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use restante_model::Response;
+use restante_model::{Cause, Response, Step};
 use restante_proto::ErrorCode;
 use restante_proto::queue::LeaseStatus;
+use restante_proto::request::command::Command;
 use restante_runtime::Event;
 
 use crate::checkers::audit::{Audit, Record};
@@ -22,7 +23,7 @@ use crate::checkers::messages::deliveries;
 use crate::checkers::mqtt;
 use crate::checkers::security::authorized::{last_throttled, login_rejections};
 use crate::guarantee::{Guarantee, Subject, Violation};
-use crate::history::{Action, ActionKind, DeliveryId, Pace, Reply, Settle, is_answer};
+use crate::history::{Action, ActionKind, Connect, DeliveryId, Pace, Reply, Settle, is_answer};
 use crate::observed::Observed;
 use crate::plan::{Fault, GENERAL_BUDGET, Protocol};
 use crate::scenario::{LongWaits, Overdue};
@@ -172,6 +173,7 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
             start = before.map(|it| it.end.at).fold(start, Ord::max);
         }
         start = start.max(last_window_opened(audit, record, start).unwrap_or_default());
+        start = start.max(last_quota_refusal(audit, record).unwrap_or_default());
         let throttled = last_throttled(audit, record.connection, record.start.at, record.end.at);
         // The wait of a long poll or a request begins only once the quota has admitted it.
         let during = start
@@ -203,6 +205,29 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
         });
     }
     waits
+}
+
+/// When a quota last refused the CONNECT of an MQTT 3 client. The answer is then a closed socket, after which it tries again.
+fn last_quota_refusal(audit: &Audit<'_>, record: &Record<'_>) -> Option<Duration> {
+    use ErrorCode::{QuotaExceeded, ShareExceeded, TooManyClients};
+    use restante_model::Event;
+
+    let Action::Connect(Connect { protocol: Protocol::Mqtt3, session: Some(session), .. }) = record.action else {
+        return None;
+    };
+    let is_refusal = |step: &Step| {
+        let is_over_quota = |event: &Event| {
+            matches!(
+                event,
+                Event::Responded { result: Err(QuotaExceeded(_) | ShareExceeded(_) | TooManyClients { .. }), .. }
+            )
+        };
+        step.events.iter().any(is_over_quota)
+            && matches!(&step.cause, Cause::Command(applied) if matches!(applied.command().0, Command::Attach(attach)
+                if session.client.as_deref().is_none_or(|client| client == attach.name)))
+    };
+    let mut entries = audit.history.ledger[record.start.applied..record.end.known].iter();
+    entries.rfind(|entry| entry.steps.iter().any(is_refusal)).map(|entry| entry.at)
 }
 
 /// A call with more messages than a producer may have in flight needs a round trip for each window, which is time that a quota
