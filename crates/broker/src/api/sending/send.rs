@@ -272,10 +272,17 @@ impl RequestSession {
             return Err(RequestError::Rejected(ErrorCode::InvalidSetting(reason.to_owned())));
         }
         let messages = std::slice::from_ref(message);
-        let temporary = self.temporary_producer(sender, messages).await?;
-        let producer = self.opened(&temporary).await?;
-        let placed = self.send_on((producer, Sequence(1), Sequence(0)), message).await?;
-        Ok((producer, placed))
+        let mut temporary = self.temporary_producer(sender, messages).await?;
+        loop {
+            let producer = self.opened(&temporary).await?;
+            match self.send_on((producer, Sequence(1), Sequence(0)), message).await {
+                // An operator has closed it before the send, and the caller knows of no producer.
+                Err(RequestError::Producer(SendFailure::ProducerClosed)) => {
+                    temporary = InternalProducer::open(&self.node.registry, self.author(), sender);
+                }
+                result => return result.map(|placed| (producer, placed)),
+            }
+        }
     }
 
     /// Looks up an open producer.
