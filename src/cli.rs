@@ -12,8 +12,8 @@ use crate::commands::serve::reload::{Configuration, Reloader, Values};
 use crate::commands::{
     amqp, app, auth, backup, bench, binding, cert, chat, clients, cluster, config, consume, context, cursor, delayed,
     demo, deregister, exchange, export, generate, health, inbox, init, job, login, mqtt, namespace, object_store,
-    prepare, quarantine, queue, quota, register, release, replay, request, restore, resume, role, schedule, send,
-    serve, server, status, token, top, topic, usage, user, why, work, worker,
+    policy, prepare, quarantine, queue, quota, register, release, replay, request, restore, resume, role, schedule,
+    send, serve, server, status, token, top, topic, usage, user, why, work, worker,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging, output};
@@ -70,6 +70,7 @@ pub enum Command {
     Mqtt(mqtt::Mqtt),
     Exchange(exchange::Exchange),
     Binding(binding::Binding),
+    Policy(policy::Policy),
     Amqp(amqp::Amqp),
     Inbox(inbox::Inbox),
     Replay(replay::Replay),
@@ -245,6 +246,7 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Mqtt(mqtt) => mqtt.run(&connection()?).await,
         Command::Exchange(exchange) => exchange.run(&connection()?).await,
         Command::Binding(binding) => binding.run(&connection()?).await,
+        Command::Policy(policy) => policy.run(&connection()?).await,
         Command::Amqp(amqp) => amqp.run(&connection()?).await,
         Command::Delayed(delayed) => delayed.run(&connection()?).await,
         Command::Quota(quota) => quota.run(&connection()?).await,

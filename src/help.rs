@@ -39,7 +39,7 @@ Exit codes:
 /// The headings of the list of commands, in order, and the commands below each.
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Jobs", &["queue", "send", "work", "job", "why", "schedule", "release", "delayed"]),
-    ("Topics and routing", &["publish", "topic", "replay", "cursor", "mqtt", "exchange", "binding", "amqp"]),
+    ("Topics and routing", &["publish", "topic", "replay", "cursor", "mqtt", "exchange", "binding", "policy", "amqp"]),
     ("Inboxes", &["register", "deregister", "clients", "consume", "peek", "inbox", "request", "reply", "chat"]),
     ("Running servers", &["serve", "cluster", "init", "prepare", "cert", "config", "health", "quarantine"]),
     (

@@ -60,6 +60,9 @@ enum Command {
         /// Pass the messages that match no binding to this exchange
         #[arg(long, value_name = "EXCHANGE")]
         alternate: Option<String>,
+        /// Route a message with the header x-delay only after that many milliseconds, like RabbitMQ's x-delayed-message
+        #[arg(long)]
+        delayed: bool,
     },
     /// Delete an exchange, and the bindings from and to it
     Delete {
@@ -71,7 +74,7 @@ enum Command {
         #[command(flatten)]
         confirm: Confirm,
     },
-    /// Publish a message, and print how many queues it has reached. It cannot be delayed, or have a delivery receipt
+    /// Publish a message, and print how many queues it has reached. It has no delivery receipt, and only the header x-delay can delay it
     #[command(mut_arg("text", optional_in_dry_run))]
     Publish {
         /// Exchange name
@@ -137,21 +140,26 @@ impl Command {
                     binding::read(client, Some(&exchange.name), None).await.context(target.cannot("read"))?;
                 output::print(&format!("{}\n\n{}", show(&exchange).trim_end(), binding::table(&bindings)))
             }
-            &Self::Declare { ref target, kind, transient, auto_delete, internal, ref alternate } => {
+            &Self::Declare { ref target, kind, transient, auto_delete, internal, ref alternate, delayed } => {
                 let declaration = ExchangeDeclaration {
                     kind,
                     durable: !transient,
                     auto_delete,
                     internal,
                     alternate: alternate.clone(),
+                    is_delayed: delayed,
                 };
                 let is_new = routing.declare_exchange(&target.exchange, declaration).await;
                 target.print(if is_new.context(target.cannot("declare"))? { "created" } else { "kept" })
             }
             Self::Delete { target, if_unused, confirm } => {
                 let effect = async {
-                    let bindings = target.read(client).await.context(target.cannot("delete"))?.bindings;
-                    Ok((bindings > 0 && !if_unused).then(|| format!("remove {}", counted(bindings, "binding"))))
+                    let exchange = target.read(client).await.context(target.cannot("delete"))?;
+                    let bindings = if *if_unused { 0 } else { exchange.bindings };
+                    let removed = [(bindings, "binding"), (exchange.delayed_messages, "delayed message")].into_iter();
+                    let removed =
+                        Vec::from_iter(removed.filter(|it| it.0 > 0).map(|(count, noun)| counted(count, noun)));
+                    Ok((!removed.is_empty()).then(|| format!("remove {}", removed.join(" and "))))
                 };
                 confirm.ask(format!("deleting exchange {}", target.exchange), effect).await?;
                 if !routing.delete_exchange(&target.exchange, *if_unused).await.context(target.cannot("delete"))? {
@@ -184,18 +192,26 @@ impl Target {
 }
 
 fn flags(exchange: &json::Exchange) -> String {
-    let flags = [(exchange.durable, "durable"), (exchange.auto_delete, "auto-delete"), (exchange.internal, "internal")];
+    let flags = [
+        (exchange.durable, "durable"),
+        (exchange.auto_delete, "auto-delete"),
+        (exchange.internal, "internal"),
+        (exchange.delayed, "delayed"),
+    ];
     joined(&Vec::from_iter(flags.into_iter().filter_map(|(is_set, name)| is_set.then_some(name))))
 }
 
 fn show(exchange: &json::Exchange) -> String {
-    let lines = [
+    let from_policy = exchange.policy_alternate.as_ref().map(|name| format!("{name} (from its policy)"));
+    let mut lines = vec![
         ("type", exchange.r#type.name().to_owned()),
         ("flags", flags(exchange)),
-        ("alternate", joined(exchange.alternate.as_slice())),
+        ("alternate", joined(exchange.alternate.clone().or(from_policy).as_slice())),
         ("owner", joined(exchange.owner.as_slice())),
         ("messages", format!("{} published, {} unroutable", grouped(exchange.published), grouped(exchange.unroutable))),
     ];
+    lines.extend(exchange.policy.clone().map(|name| ("policy", name)));
+    lines.extend(exchange.delayed.then(|| ("waiting", counted(exchange.delayed_messages, "delayed message"))));
     stats::describe(&format!("exchange {}", exchange.name), &lines)
 }
 

@@ -33,6 +33,7 @@ pub mod mqtt_import;
 pub mod namespace;
 pub mod object_store;
 mod offline_backup;
+pub mod policy;
 pub mod prepare;
 pub mod quarantine;
 pub mod queue;

@@ -190,7 +190,8 @@ pub fn header(text: &str) -> Result<(String, String), String> {
 
 /// Parses a `NAME=VALUE` argument of a queue or a binding. A value that is not a JSON integer, boolean, string or null is text.
 pub fn argument(text: &str) -> Result<(String, Value), String> {
-    let (name, text) = header(text)?;
+    let (name, text) =
+        header(text).map_err(|_| "expected NAME=VALUE, with one such pair for each argument".to_owned())?;
     let value = match serde_json::from_str(&text) {
         Ok(serde_json::Value::Null) => Value::Void,
         Ok(serde_json::Value::Bool(value)) => Value::Bool(value),

@@ -50,6 +50,8 @@ pub struct Negotiated {
     pub notifies_cancel: bool,
     /// Whether it understands `connection.blocked`.
     pub notifies_blocked: bool,
+    /// Whether `basic.qos` also changes the client's running consumers.
+    pub changes_running_consumers: bool,
 }
 
 impl Default for Negotiated {
@@ -62,6 +64,7 @@ impl Default for Negotiated {
             user: "guest".to_owned(),
             notifies_cancel: true,
             notifies_blocked: true,
+            changes_running_consumers: false,
         }
     }
 }

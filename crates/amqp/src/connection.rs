@@ -11,7 +11,7 @@ use restante_broker::buffered::{Input, Output};
 use restante_broker::metrics::amqp::Closed;
 use restante_broker::metrics::limits::Limit;
 use restante_broker::{BoundConnection, Broker, InputPermit, OutputPermits, Permit, SubmitError, Submitter, finish};
-use restante_proto::routing::{QueueRules, RoutingAnswer, RoutingError, RoutingOutcome, RoutingQuery};
+use restante_proto::routing::{RoutingAnswer, RoutingError, RoutingOutcome, RoutingQuery};
 use restante_proto::{ErrorCode, Name};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Connection, Instant};
@@ -156,6 +156,7 @@ impl<'a> Driver<'a> {
             let Some(may_have_events) = self.take_events(pulls, now) else { return };
             self.session.on_input(&mut input.bytes, share);
             let has_taken_all = self.session.wants_input(share);
+            self.session.check_timeouts(now, |queue| self.accepted.connection.consumer_timeout_ms(queue));
             self.session.advance(now);
             self.submit();
             counted.report(self.session.take_counts(), self.session.channels(), self.session.is_blocked());
@@ -333,7 +334,10 @@ async fn execute(accepted: &Accepted, call: Call) -> Answered {
     let answer = match call {
         Call::Change(change) => counts(connection.change(change).await?),
         Call::UseQueue(name) => counts(connection.use_queue(&name).await?),
-        Call::QueueKind(name) => Answer::Kind { is_quorum: is_quorum(connection, name).await? },
+        Call::QueueKind(name) => {
+            connection.wait_for_lost_connections().await;
+            Answer::Kind { is_quorum: is_quorum(connection, name).await? }
+        }
         Call::FindExchange(name) if connection.has_exchange(&name) => Answer::Done,
         Call::FindExchange(name) | Call::CheckExchange(name) => {
             match connection.read(RoutingQuery::Exchange(name.clone())).await? {
@@ -362,5 +366,5 @@ async fn is_quorum(connection: &BoundConnection, queue: Name) -> Result<bool, Er
     let RoutingAnswer::Queue(Some(queue)) = connection.read(RoutingQuery::Queue(queue)).await? else {
         return Err(ErrorCode::NoSuchQueue);
     };
-    Ok(queue.declaration.is_some_and(|it| QueueRules::of(&it, &queue.overrides).is_ok_and(|rules| rules.is_quorum)))
+    Ok(queue.layers().is_some_and(|layers| layers.rules().is_ok_and(|rules| rules.is_quorum)))
 }

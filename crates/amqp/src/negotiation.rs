@@ -105,12 +105,15 @@ pub(crate) fn tune(hello: &StartOk, chosen: &TuneOk) -> Result<Negotiated, Failu
     };
     let capabilities = hello.client_properties.inner().get("capabilities").and_then(AMQPValue::as_field_table);
     let has = |name: &str| capabilities.is_some_and(|it| it.inner().get(name) == Some(&AMQPValue::Boolean(true)));
+    let product = hello.client_properties.inner().get("product").and_then(AMQPValue::as_long_string);
     Ok(Negotiated {
         frame_max: limit("frame_max", chosen.frame_max, FRAME_BYTES_MIN, FRAME_BYTES_MAX)?,
         channel_max: limit("channel_max", chosen.channel_max.into(), 1, CHANNELS_MAX.into())? as u16,
         heartbeat: (chosen.heartbeat > 0).then(|| Duration::from_secs(chosen.heartbeat.into())),
         notifies_cancel: has("consumer_cancel_notify"),
         notifies_blocked: has("connection.blocked"),
+        // Celery raises its prefetch for each countdown that it holds, and would otherwise stop receiving other tasks.
+        changes_running_consumers: product.is_some_and(|name| name.as_bytes() == b"py-amqp"),
         ..Negotiated::default()
     })
 }

@@ -133,6 +133,9 @@ fn describe_routing(connection: Option<ConnectionId>, change: &RoutingChange) ->
         RoutingChange::DeleteQueue { name, .. } => format!("delete queue {name}"),
         RoutingChange::DeleteExchange { name, .. } => format!("delete exchange {name}"),
         RoutingChange::OverrideArguments { name, .. } => format!("override the arguments of queue {name}"),
+        RoutingChange::SetPolicy(policy) => format!("set policy {}", policy.name),
+        RoutingChange::DeletePolicy(name) => format!("delete policy {name}"),
+        RoutingChange::SetDefaultQueueType(it) => format!("set the default queue type to {}", it.name()),
         RoutingChange::Unbind(binding) => format!("delete the {}", SharedObject::Binding(binding.clone())),
         RoutingChange::CloseConnection(id) if connection != Some(*id) => format!("close AMQP connection {id}"),
         RoutingChange::Bind(_)

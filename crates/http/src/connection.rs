@@ -34,8 +34,12 @@ const HEADERS_MAX: usize = 64;
 
 /// All routes. The router has no state, because every request carries its [`Context`], so it is built only once even
 /// when one process simulates many servers.
-static ROUTER: LazyLock<Router> =
-    LazyLock::new(|| v1::with_middleware(v1::routes().merge(pages::routes())).merge(legacy::router()).with_state(()));
+static ROUTER: LazyLock<Router> = LazyLock::new(|| {
+    v1::with_middleware(v1::routes().merge(pages::routes()))
+        .merge(crate::management::router())
+        .merge(legacy::router())
+        .with_state(())
+});
 
 /// Serves one connection until it closes, or until `shutdown` changes and the request in flight is answered.
 ///

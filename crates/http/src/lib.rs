@@ -9,6 +9,7 @@
 //! * `v1`: the JSON API, documented in `docs/reference/http-api.md`.
 //! * [`json`]: the responses of `/v1` that the CLI prints too.
 //! * [`legacy`]: the unversioned routes, documented in `docs/reference/legacy-http.md`.
+//! * `management`: the part of RabbitMQ's management API that tools use, documented in `docs/reference/management-api.md`.
 //! * `mqtt`: the WebSocket handshake of MQTT clients.
 //! * `pages`: the console, `/metrics` and `/health`.
 //! * `transport`: what all routes share: byte budgets, timeouts, proxies, and the `Host` and `Origin` checks.
@@ -19,6 +20,7 @@ pub mod auth;
 mod connection;
 mod error_text;
 pub mod legacy;
+mod management;
 mod mqtt;
 mod pages;
 mod transport;

@@ -410,6 +410,7 @@ fn routing_change(connection: Option<ConnectionId>, change: &RoutingChange) -> V
                 queue_arguments(name, &declaration.arguments)
             }
         }
+        SetPolicy(_) | DeletePolicy(_) | SetDefaultQueueType(_) => vec![Need::Admin],
         OverrideArguments { name, overrides } => queue_arguments(name, overrides),
         TouchQueue(name) | PurgeQueue(name) | DeleteQueue { name, .. } if is_reply(name) => vec![],
         TouchQueue(name) => vec![Need::Any(Queue, name.clone())],
@@ -464,6 +465,8 @@ pub fn query(query: &Query) -> Vec<Need> {
             RoutingQuery::Queue(name) => vec![Need::Any(Queue, name.clone())],
             RoutingQuery::IsBound(binding) => bind(&binding.source, &binding.target),
             RoutingQuery::DryRun(request) => dry_run(request),
+            RoutingQuery::Policies => vec![],
+            RoutingQuery::PolicyEffects { .. } => vec![Need::Admin],
             RoutingQuery::Exchanges { .. } | RoutingQuery::Bindings { .. } | RoutingQuery::Connections { .. } => vec![],
         },
         Query::Usage(_) => vec![],

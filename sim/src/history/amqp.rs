@@ -36,6 +36,12 @@ pub enum Request {
     Open,
     /// `confirm.select`.
     SelectConfirms,
+    /// `tx.select`.
+    SelectTransactions,
+    /// `tx.commit`.
+    Commit,
+    /// `tx.rollback`.
+    Rollback,
     /// `basic.qos`, with a limit per consumer.
     Qos(u16),
     /// A declaration, a binding, a purge or a deletion. A queue named like the prefix of generated names has none.

@@ -34,6 +34,7 @@ struct Channel {
     /// Number of publishes, if it has confirms.
     published: Option<u64>,
     unconfirmed: BTreeSet<u64>,
+    has_transactions: bool,
     /// Whether each consumer is one without acks. `None` stands for the last get.
     consumers: BTreeMap<Option<String>, bool>,
     unacked: BTreeSet<u64>,
@@ -211,18 +212,22 @@ impl Connection {
         }
     }
 
-    /// The open channel with this number. It opens one if there is none.
-    async fn channel(&mut self, number: u16) -> Ended<ChannelId> {
+    /// The open channel with this number. If there is none, it opens one, which has transactions with a probability.
+    async fn channel(&mut self, number: u16, transaction_share: f64) -> Ended<ChannelId> {
         if let Some(id) = self.channels.keys().find(|id| *id % CHANNELS == number) {
             return Ok(*id);
         }
         self.serial += 1;
         let id = self.serial * CHANNELS + number;
-        let has_confirms = self.chance(0.7);
-        self.channels.insert(id, Channel { published: has_confirms.then_some(0), ..Channel::default() });
+        let has_transactions = self.chance(transaction_share);
+        let has_confirms = !has_transactions && self.chance(0.75);
+        self.channels
+            .insert(id, Channel { published: has_confirms.then_some(0), has_transactions, ..Channel::default() });
         self.call(id, Request::Open).await?;
         if has_confirms {
             self.call(id, Request::SelectConfirms).await?;
+        } else if has_transactions {
+            self.call(id, Request::SelectTransactions).await?;
         }
         Ok(id)
     }
@@ -262,8 +267,12 @@ impl Connection {
 
     async fn step(&mut self) -> Ended {
         let number = self.task.rng.random_range(0..CHANNELS);
-        let id = self.channel(number).await?;
-        self.settle_some(id);
+        let has_old_servers = self.task.model().feature_level < FeatureLevel::V0_4;
+        let id = self.channel(number, if has_old_servers { 0.0 } else { 0.2 }).await?;
+        let settled = self.settle_some(id);
+        if self.channels.get(&id).is_some_and(|it| it.has_transactions) {
+            self.end_transaction(id, settled).await?;
+        }
         let own = Some(self.id);
         let namespace = self.namespace;
         let Some(channel) = self.channels.get_mut(&id) else { return Ok(()) };
@@ -317,17 +326,36 @@ impl Connection {
         Ok(())
     }
 
-    fn settle_some(&mut self, id: ChannelId) {
+    /// Commits or rolls back, often after further publishes and a round trip in which a server could wrongly pass them on.
+    async fn end_transaction(&mut self, id: ChannelId, settled: Vec<u64>) -> Ended {
+        if self.chance(0.5) {
+            self.publish_some(id);
+        }
+        if self.chance(0.5) {
+            self.call(id, Request::FindExchange(name("amq.direct"))).await?;
+        }
+        if self.chance(0.75) {
+            return self.call(id, Request::Commit).await.map(drop);
+        }
+        self.call(id, Request::Rollback).await?;
+        self.channels.get_mut(&id).into_iter().for_each(|channel| channel.unacked.extend(&settled));
+        Ok(())
+    }
+
+    /// Returns the tags of the deliveries that it has settled.
+    fn settle_some(&mut self, id: ChannelId) -> Vec<u64> {
         use Disposition::{Ack, Reject, Requeue};
 
         let rng = &mut self.task.rng;
-        let Some(channel) = self.channels.get_mut(&id) else { return };
+        let mut settled = Vec::new();
+        let Some(channel) = self.channels.get_mut(&id) else { return settled };
         while let Some(tag) = channel.unacked.iter().copied().choose(rng).filter(|_| rng.random_bool(0.7)) {
             let multiple = rng.random_bool(0.3);
             let how = [Ack, Ack, Requeue, Reject][rng.random_range(0..4)];
-            channel.unacked.retain(|it| *it > tag || (*it < tag && !multiple));
+            settled.extend(channel.unacked.extract_if(..=tag, |it| multiple || *it == tag));
             self.socket.write(id, Request::Settle { tag, multiple, how });
         }
+        settled
     }
 
     fn publish_some(&mut self, id: ChannelId) {
@@ -335,7 +363,8 @@ impl Connection {
             let mut message = self.task.draw(self.namespace, |it| it.amqp_message());
             if let Some(requester) = self.requesters.pop() {
                 *message = Message { key: requester, body: message.body.clone(), ..Message::default() };
-            } else if self.channels[&id].consumers.contains_key(&Some(DIRECT_REPLY.to_owned())) {
+            } else if self.channels.get(&id).is_some_and(|it| it.consumers.contains_key(&Some(DIRECT_REPLY.to_owned())))
+            {
                 message.properties = message.properties.with_reply_to(DIRECT_REPLY.into());
             }
             self.publish(id, message);
@@ -351,7 +380,7 @@ impl Connection {
     }
 
     async fn send_to_self(&mut self) -> Ended {
-        let id = self.channel(0).await?;
+        let id = self.channel(0, 0.0).await?;
         let declaration = QueueDeclaration { exclusive: true, ..QueueDeclaration::default() };
         let declare = Request::Change(RoutingChange::DeclareQueue { name: name(GENERATED_QUEUE_PREFIX), declaration });
         let Some(Response::Queue { name: key, .. }) = self.call(id, declare).await? else { return Err(Hangup::Client) };

@@ -9,6 +9,7 @@ use restante_proto::messaging::retention::Start;
 use restante_proto::queue::{LeaseStatus, QueueSetting};
 use restante_proto::request::operation::Operation;
 use restante_proto::request::query::{Query, QueueLimit};
+use restante_proto::routing::RoutingChange;
 use restante_proto::security::access::{AccessChange, NamespaceQuota, NamespaceQuotas};
 use restante_proto::security::auth::DEFAULT_NAMESPACE;
 use restante_proto::{FeatureLevel, Name, NamespaceId, Offset, Quotas, limits};
@@ -227,7 +228,7 @@ impl Task {
         }
     }
 
-    /// Removes the quotas that could keep the administrator from connecting, registering or sending.
+    /// Removes the quotas and the policies that could keep the administrator from connecting, registering or sending.
     pub async fn lift_quotas(&mut self, admin: &Arc<Connection>) {
         use NamespaceQuota::{Connections, MessagesPerSecond, StorageBytes};
 
@@ -238,7 +239,10 @@ impl Task {
             limited.map(|it| AccessChange::UpdateNamespace { namespace: it.name.clone(), quotas: quotas.clone() });
         let cluster =
             (model.quotas != Quotas::default()).then(|| Operation::UpdateQuotas(Quotas::default().all().into()));
-        let operations: Vec<_> = updates.map(Operation::Access).chain(cluster).collect();
+        let policies = model.namespaces.get(&admin.namespace()).into_iter().flat_map(|it| &it.policies);
+        let policies = policies.map(|it| RoutingChange::DeletePolicy(it.name.clone()));
+        let deletions = policies.map(|change| Operation::Routing { connection: None, change: change.into() });
+        let operations: Vec<_> = updates.map(Operation::Access).chain(cluster).chain(deletions).collect();
         for operation in operations {
             self.insist(admin, Action::Operate(operation)).await;
         }

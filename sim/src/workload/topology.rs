@@ -91,7 +91,7 @@ fn routing(change: RoutingChange) -> Operation {
 
 pub(super) fn declare_exchange(exchange: &str, kind: ExchangeKind, alternate: Option<&str>) -> Operation {
     let alternate = alternate.map(str::to_owned);
-    let declaration = ExchangeDeclaration { kind, durable: true, auto_delete: false, internal: false, alternate };
+    let declaration = ExchangeDeclaration { alternate, ..ExchangeDeclaration::new(kind) };
     routing(RoutingChange::DeclareExchange { name: name(exchange), declaration })
 }
 

@@ -57,12 +57,21 @@ pub struct VirtualHost {
 #[derive(Deserialize)]
 pub struct User {
     pub name: String,
+    pub password: Option<String>,
     pub password_hash: Option<String>,
     pub hashing_algorithm: Option<String>,
     #[serde(default)]
     pub tags: Json,
     #[serde(default)]
     pub limits: Json,
+}
+
+impl User {
+    /// Older versions write the tags as one string with commas.
+    pub fn tags(&self) -> Vec<&str> {
+        let texts = self.tags.as_array().map_or(std::slice::from_ref(&self.tags), Vec::as_slice);
+        texts.iter().filter_map(Json::as_str).flat_map(|text| text.split(',')).map(str::trim).collect()
+    }
 }
 
 #[derive(Deserialize)]

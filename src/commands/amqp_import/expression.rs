@@ -3,37 +3,10 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
-use regex_lite::Regex;
 use restante_proto::security::permission::Wildcard;
 
 /// An expression is not expanded if it has more alternatives or groups.
 const ALTERNATIVES_MAX: usize = 256;
-
-/// Tests names against an expression.
-pub struct Matcher {
-    required: Regex,
-    excluded: Option<Regex>,
-}
-
-impl Matcher {
-    /// Returns `None` for syntax that `regex_lite` lacks, or reads differently than PCRE does.
-    pub fn new(expression: &str) -> Option<Self> {
-        if ["*+", "++", "?+", "}+", r"\<", r"\>", r"\b{"].iter().any(|it| expression.contains(it)) {
-            return None;
-        }
-        // The usual way to say "all except", as in `^(?!amq\.).*`.
-        let lookahead = expression.strip_prefix("^(?!").and_then(|rest| rest.split_once(')'));
-        let at_start = |part: &str| Regex::new(&format!("^(?:{part})")).ok();
-        Some(match lookahead.filter(|(_, rest)| !rest.contains('|')) {
-            Some((excluded, rest)) => Self { required: at_start(rest)?, excluded: Some(at_start(excluded)?) },
-            None => Self { required: Regex::new(expression).ok()?, excluded: None },
-        })
-    }
-
-    pub fn matches(&self, name: &str) -> bool {
-        self.required.is_match(name) && !self.excluded.as_ref().is_some_and(|it| it.is_match(name))
-    }
-}
 
 /// One name, or all names with a prefix or a suffix.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -160,7 +133,9 @@ mod tests {
     fn patterns_never_cover_more_than_their_expression() {
         let names = sequences(&["a", "b", "."], 2);
         for expression in sequences(&["^", "$", "a", ".", "*", "?", "|", r"(b+|\.)"], 4) {
-            let (Some(matcher), (patterns, is_exact)) = (Matcher::new(&expression), patterns(&expression)) else {
+            let (Some(matcher), (patterns, is_exact)) =
+                (restante_proto::routing::NamePattern::new(&expression), patterns(&expression))
+            else {
                 continue;
             };
             for name in &names {
@@ -172,7 +147,7 @@ mod tests {
 
     #[test]
     fn leading_lookahead_excludes_names() {
-        let matcher = Matcher::new(r"^(?!amq\.|tmp).*").unwrap();
+        let matcher = restante_proto::routing::NamePattern::new(r"^(?!amq\.|tmp).*").unwrap();
         assert_eq!(["jobs", "amq.x", "tmp1"].map(|name| matcher.matches(name)), [true, false, false]);
         assert_eq!(patterns(r"^(?!amq\.).*"), (Vec::new(), false));
     }

@@ -1,4 +1,4 @@
-//! `restante amqp import`: creates namespaces, exchanges, queues, bindings and users from RabbitMQ's exported definitions.
+//! `restante amqp import`: creates namespaces, exchanges, queues, bindings, policies and users from RabbitMQ's exported definitions.
 
 mod apply;
 mod definitions;
@@ -9,6 +9,7 @@ mod policies;
 mod tests;
 mod users;
 
+use restante_proto::security::auth::DEFAULT_NAMESPACE;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -32,7 +33,7 @@ use crate::common::output::{Output, counted, printable};
 const IN_FLIGHT: usize = 64;
 const STOPPED: &str = "the import is incomplete, and continues if you run it again";
 
-/// Create exchanges, queues, bindings and users from RabbitMQ's exported definitions
+/// Create exchanges, queues, bindings, policies and users from RabbitMQ's exported definitions
 ///
 /// Each virtual host becomes a namespace, and / is the one that this command acts in. Users keep their passwords. Whatever
 /// cannot be carried over exactly is reported. The rest is imported, and the exit code is then 1.
@@ -69,7 +70,8 @@ struct Report {
 
 impl Report {
     fn record(&mut self, host: &str, kind: &str, name: impl Display, status: Status) {
-        let counts = self.counts.entry(format!("{kind}s")).or_default();
+        let counts =
+            self.counts.entry(if kind == "policy" { "policies".to_owned() } else { format!("{kind}s") }).or_default();
         match status {
             Status::Created => counts.created += 1,
             Status::Unchanged => counts.unchanged += 1,
@@ -119,11 +121,12 @@ impl ImportArgs {
                 host.items.iter().for_each(|item| report.record(&name, item.kind(), item, Status::Created));
                 continue;
             }
+            let is_default = namespace.as_deref() == Some(DEFAULT_NAMESPACE);
             let mut connection = connection.clone();
             connection.security.namespace = namespace;
             connection
                 .with_client(async |client| {
-                    create_items(client, &name, &host.items, &mut report).await.context(STOPPED)
+                    create_items(client, (&name, is_default), &host.items, &mut report).await.context(STOPPED)
                 })
                 .await?;
         }
@@ -168,16 +171,27 @@ async fn create_namespaces(
     Ok(namespaces)
 }
 
-async fn create_items(client: &Client, host: &str, items: &[Item], report: &mut Report) -> Result<(), Error> {
+async fn create_items(
+    client: &Client,
+    (host, is_default): (&str, bool),
+    items: &[Item],
+    report: &mut Report,
+) -> Result<(), Error> {
     let has_users = items.iter().any(|item| matches!(item, Item::User(_)));
-    let accounts = &if has_users { Accounts::read(client).await? } else { Accounts::default() };
+    let accounts = &if has_users { Accounts::read(client, is_default).await? } else { Accounts::default() };
+    let renamed =
+        items.iter().find_map(|item| if let Item::User(user) = item { accounts.other_name(user) } else { None });
+    report.notes.extend(renamed.map(|name| {
+        format!("vhost {host}: user admin becomes {name}, and still logs in as admin over AMQP and at /api; its user_id is {name}")
+    }));
     let dry_run = report.dry_run;
     for stage in items.chunk_by(|one, next| one.kind() == next.kind()) {
         let mut statuses = stream::iter(stage)
             .map(|item| async move {
                 (item, apply::take(client, apply::steps(client, accounts, item).await, dry_run).await)
             })
-            .buffered(IN_FLIGHT);
+            // Whether a policy would remove messages depends on the higher ones.
+            .buffered(if let [Item::Policy(_), ..] = stage { 1 } else { IN_FLIGHT });
         while let Some((item, status)) = statuses.next().await {
             report.record(host, item.kind(), item, status?);
         }

@@ -5,24 +5,27 @@ use std::fmt;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use restante_proto::Name;
+use restante_proto::routing::arguments::QUEUE_TYPE;
 use restante_proto::routing::{
-    Arguments, BUILT_IN_EXCHANGES, Binding, BindingTarget, ExchangeDeclaration, ExchangeKind, QueueDeclaration,
-    QueueRules, RESERVED_PREFIX,
+    Arguments, BUILT_IN_EXCHANGES, Binding, BindingTarget, DeclaredQueueInfo, ExchangeDeclaration, Policy,
+    QueueDeclaration, QueueRules, QueueType, RESERVED_PREFIX, TOPIC_EXCHANGE, Value,
 };
-use restante_proto::security::access::ADMIN;
 use restante_proto::security::auth::DEFAULT_NAMESPACE;
 use restante_proto::security::permission::Permission;
 
 use super::definitions::{self, Definitions, Resource, Scoped, Table, is_empty, within};
-use super::policies::{Policies, value_of};
+use super::policies::{self, value_of};
 use super::users::{self, Names};
 
 const GUEST: &str = "guest";
 
 /// A user with the one role that holds its permissions.
+#[derive(Clone)]
 pub struct User {
     pub name: Name,
     pub role: Name,
+    /// The built-in roles that its tags stand for.
+    pub tag_roles: Vec<Name>,
     pub permissions: BTreeSet<Permission>,
     pub hash: Option<String>,
 }
@@ -30,8 +33,9 @@ pub struct User {
 /// Something to create.
 pub enum Item {
     Exchange(Name, ExchangeDeclaration),
-    /// With its overrides.
-    Queue(Name, QueueDeclaration, Arguments),
+    Policy(Policy),
+    DefaultQueueType(QueueType),
+    Queue(Name, QueueDeclaration),
     Binding(Binding),
     User(User),
 }
@@ -40,6 +44,8 @@ impl Item {
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Exchange(..) => "exchange",
+            Self::Policy(_) => "policy",
+            Self::DefaultQueueType(_) => "default",
             Self::Queue(..) => "queue",
             Self::Binding(_) => "binding",
             Self::User(_) => "user",
@@ -50,7 +56,11 @@ impl Item {
 impl fmt::Display for Item {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Exchange(name, _) | Self::Queue(name, ..) | Self::User(User { name, .. }) => name.fmt(f),
+            Self::Exchange(name, _)
+            | Self::Queue(name, ..)
+            | Self::User(User { name, .. })
+            | Self::Policy(Policy { name, .. }) => name.fmt(f),
+            Self::DefaultQueueType(queue_type) => write!(f, "queue type {}", queue_type.name()),
             Self::Binding(Binding {
                 source,
                 target: BindingTarget::Queue(to) | BindingTarget::Exchange(to),
@@ -90,14 +100,18 @@ impl Plan {
         let permitted = hosts.iter().flat_map(|host| within(&file.permissions, host)).map(|it| &it.user);
         let permitted = BTreeSet::from_iter(permitted);
         let mut plan = Self::default();
-        for definitions::User { name, tags, limits, .. } in &file.users {
+        let is_only_monitor = |user: &&definitions::User| {
+            user.name != GUEST && !permitted.contains(&user.name) && users::monitors_cluster(user)
+        };
+        let monitors = Vec::from_iter(file.users.iter().filter(is_only_monitor));
+        hosts.extend((!monitors.is_empty()).then_some("/"));
+        for user @ definitions::User { name, limits, .. } in &file.users {
             if name == GUEST {
                 plan.notes.push("the user guest is never imported".to_owned());
-            } else if !permitted.contains(name) {
+            } else if !permitted.contains(name) && !users::monitors_cluster(user) {
                 plan.problems.push(format!("user {name} is skipped: it has no permissions in any virtual host"));
-            } else {
-                let lost = [("tags", tags), ("limits", limits)].into_iter().filter(|(_, value)| !is_empty(value));
-                plan.problems.extend(lost.map(|(what, value)| format!("user {name}: the {what} {value} are left out")));
+            } else if !is_empty(limits) {
+                plan.problems.push(format!("user {name}: the limits {limits} are left out"));
             }
         }
         for name in file.global_parameters.iter().map(|it| &it.name) {
@@ -109,6 +123,11 @@ impl Plan {
             file.other.iter().filter(|(key, value)| (value.is_array() || *key == "limits") && !is_empty(value));
         plan.problems.extend(sections.map(|(key, _)| format!("the section {key} is left out")));
         plan.hosts = hosts.into_iter().map(|host| (host.to_owned(), Host::new(file, host))).collect();
+        if let Some(host) = plan.hosts.get_mut("/") {
+            monitors
+                .into_iter()
+                .for_each(|user| host.add_user(user, Default::default(), users::translate_tags(user, None, false)));
+        }
         plan
     }
 
@@ -136,7 +155,8 @@ impl Host {
         for given in within(&file.exchanges, name) {
             // RabbitMQ 4.2.5 also exports its own `amq.rabbitmq.log`. A binding to that is still reported.
             if !given.name.is_empty() && !given.name.starts_with(RESERVED_PREFIX) {
-                host.add("exchange", &given.name, exchange(given, &mut names));
+                let item = exchange(given, &mut names, &mut host.notes);
+                host.add("exchange", &given.name, item);
             }
         }
         let settings = file.vhosts.iter().find(|it| it.name == name);
@@ -145,17 +165,24 @@ impl Host {
         }
         let implies_quorum = settings
             .is_some_and(|it| it.default_queue_type == "quorum" || it.metadata["default_queue_type"] == "quorum");
-        if implies_quorum {
-            host.problems.push(
-                "its default queue type is left out, so its queues are imported without x-queue-type; delete those \
-                 whose application declares that argument"
+        let default_type = if implies_quorum { QueueType::Quorum } else { QueueType::Classic };
+        host.items.extend(implies_quorum.then_some(Item::DefaultQueueType(default_type)));
+        policies::add(&mut host, within(&file.policies, name));
+        for given in within(&file.queues, name) {
+            let item = queue(given, default_type, &mut names, &mut host.notes);
+            host.add("queue", &given.name, item);
+        }
+        if host.items.iter().any(|it| matches!(it, Item::Queue(_, it) if it.queue_type() == QueueType::Quorum)) {
+            host.notes.push(
+                "a message that reaches the default delivery limit of a quorum queue is not discarded; without a dead-letter \
+                 route, it goes to the back of its queue"
                     .to_owned(),
             );
         }
-        let policies = Policies::new(within(&file.policies, name));
-        policies.report(&mut host.problems, &mut host.notes);
-        for given in within(&file.queues, name) {
-            host.add("queue", &given.name, queue(given, implies_quorum, &policies, &mut names));
+        if within(&file.bindings, name).iter().any(|it| it.source == TOPIC_EXCHANGE) {
+            host.notes.push(format!(
+                "the bindings of {TOPIC_EXCHANGE} get MQTT messages only if the namespace crosses topics; see `restante namespace show`"
+            ));
         }
         for given in within(&file.bindings, name).into_iter().filter(|it| !it.source.is_empty()) {
             let label = format!("'{}' from {} to {}", given.routing_key, given.source, given.destination);
@@ -165,16 +192,13 @@ impl Host {
         let topics = within(&file.topic_permissions, name);
         for given in within(&file.permissions, name).into_iter().filter(|it| it.user != GUEST) {
             let topics = Vec::from_iter(topics.iter().copied().filter(|it| it.user == given.user));
-            let (permissions, mut problems) = users::translate(given, &topics, &names);
-            let user =
-                accounts.get(&given.user).context("the file does not define it").and_then(|it| user(it, permissions));
-            if let Ok(User { name, hash, .. }) = &user {
-                if hash.is_none() {
-                    problems.push("it gets no password, because it has no SHA-256 or SHA-512 hash".to_owned());
+            match accounts.get(&given.user) {
+                Some(user) => {
+                    let tagged = users::translate_tags(user, Some(given), !topics.is_empty());
+                    host.add_user(user, users::translate(given, &topics, &names), tagged);
                 }
-                host.problems.extend(problems.iter().map(|problem| format!("user {name}: {problem}")));
+                None => host.add("user", &given.user, Err(anyhow::anyhow!("the file does not define it"))),
             }
-            host.add("user", &given.user, user.map(Item::User));
         }
         for given in within(&file.parameters, name) {
             host.problems.push(format!("the {} parameter {} is left out", given.component, given.name));
@@ -182,7 +206,25 @@ impl Host {
         host
     }
 
-    fn add(&mut self, kind: &'static str, name: &str, item: Result<Item>) {
+    fn add_user(
+        &mut self,
+        given: &definitions::User,
+        (mut permissions, mut problems): (BTreeSet<Permission>, Vec<String>),
+        mut tagged: users::Tagged,
+    ) {
+        permissions.extend(tagged.permissions);
+        problems.append(&mut tagged.problems);
+        let user = user(given, permissions, &tagged.roles);
+        if let Ok(User { name, hash, .. }) = &user {
+            if hash.is_none() {
+                problems.push("it gets no password, because it has none, and no SHA-256 or SHA-512 hash".to_owned());
+            }
+            self.problems.extend(problems.iter().map(|problem| format!("user {name}: {problem}")));
+        }
+        self.add("user", &given.name, user.map(Item::User));
+    }
+
+    pub fn add(&mut self, kind: &'static str, name: &str, item: Result<Item>) {
         match item {
             Ok(item) => self.items.push(item),
             Err(reason) => self.skipped.push((kind, name.to_owned(), reason.to_string())),
@@ -206,42 +248,42 @@ fn arguments(table: &Table) -> Result<Arguments> {
     Ok(arguments)
 }
 
-fn exchange(given: &Resource, names: &mut Names) -> Result<Item> {
+fn exchange(given: &Resource, names: &mut Names, notes: &mut Vec<String>) -> Result<Item> {
     let name = unreserved(&given.name)?;
     let kind = given.kind.as_deref().unwrap_or("direct");
-    let Some(kind) = ExchangeKind::ALL.into_iter().find(|it| it.name() == kind) else {
-        bail!("the type {kind} is not supported")
-    };
+    let scalars = given.arguments.iter().filter_map(|(key, json)| Some((key.clone(), value_of(json)?)));
+    let typed = ExchangeDeclaration::of_type(kind, &scalars.collect());
     let declaration = ExchangeDeclaration {
-        kind,
         durable: given.durable.unwrap_or(true),
         auto_delete: given.auto_delete,
         internal: given.internal,
-        alternate: given.arguments.get("alternate-exchange").and_then(|it| it.as_str()).map(str::to_owned),
+        ..typed.map_err(|error| anyhow::anyhow!("its type is {kind}, and {error}"))?
     };
+    let known = declaration.arguments();
+    let ignored = given.arguments.keys().filter(|key| !known.contains_key(*key));
+    notes.extend(ignored.map(|key| format!("exchange {name}: the argument {key} is ignored")));
     names.exchanges.insert(name.clone());
     Ok(Item::Exchange(name, declaration))
 }
 
-fn queue(given: &Resource, implies_quorum: bool, policies: &Policies<'_>, names: &mut Names) -> Result<Item> {
+fn queue(given: &Resource, default_type: QueueType, names: &mut Names, notes: &mut Vec<String>) -> Result<Item> {
     let name = unreserved(&given.name)?;
-    let kind =
-        given.arguments.get("x-queue-type").and_then(|it| it.as_str()).or(given.kind.as_deref()).unwrap_or("classic");
-    ensure!(matches!(kind, "classic" | "quorum"), "the type {kind} is not supported");
     let mut declaration = QueueDeclaration {
         durable: given.durable.unwrap_or(true),
         auto_delete: given.auto_delete,
         exclusive: false,
         arguments: arguments(&given.arguments)?,
     };
-    // RabbitMQ has added the argument, and an application that declares the queue without it would be refused here.
-    if implies_quorum {
-        declaration.arguments.remove("x-queue-type");
+    // Some exports have the type only beside the arguments.
+    if let Some(kind) = given.kind.as_ref().filter(|kind| *kind != default_type.name()) {
+        declaration.arguments.entry(QUEUE_TYPE.to_owned()).or_insert(Value::Text(kind.clone()));
     }
-    let overrides = policies.overrides(&name, kind == "quorum", &declaration.arguments);
-    QueueRules::of(&declaration, &overrides)?;
+    let declaration = declaration.with_default_type(default_type, None);
+    QueueRules::of(&declaration, &Arguments::new())?;
+    let queue = DeclaredQueueInfo { declaration: Some(declaration.clone()), ..DeclaredQueueInfo::default() };
+    notes.extend(queue.ignored_arguments().iter().map(|key| format!("queue {name}: the argument {key} is ignored")));
     names.queues.insert(name.clone());
-    Ok(Item::Queue(name, declaration, overrides))
+    Ok(Item::Queue(name, declaration))
 }
 
 fn binding(given: &definitions::Binding, names: &Names) -> Result<Item> {
@@ -257,13 +299,13 @@ fn binding(given: &definitions::Binding, names: &Names) -> Result<Item> {
     Ok(Item::Binding(Binding { source, target, key: given.routing_key.clone(), arguments }))
 }
 
-fn user(given: &definitions::User, permissions: BTreeSet<Permission>) -> Result<User> {
-    ensure!(given.name != ADMIN, "the administrator has this name; rename it in the file and in its clients");
+fn user(given: &definitions::User, permissions: BTreeSet<Permission>, tag_roles: &[&str]) -> Result<User> {
     ensure!(
         !given.name.contains('/'),
         "a login with a slash names a namespace; rename it in the file and in its clients"
     );
     let name = Name::new(&given.name)?;
     let role = Name::new(&format!("rabbitmq-{}", given.name))?;
-    Ok(User { name, role, permissions, hash: users::password_hash(given) })
+    let tag_roles = tag_roles.iter().flat_map(|role| Name::new(role)).collect();
+    Ok(User { name, role, tag_roles, permissions, hash: users::password_hash(given) })
 }

@@ -1,4 +1,3 @@
-use restante_proto::routing::{DeclaredQueueInfo, Value};
 use restante_proto::security::password_hash::PasswordHash;
 use serde_json::{Value as Json, json};
 
@@ -73,9 +72,9 @@ fn repeated_import_adds_what_a_user_lacks_and_replaces_nothing() {
 fn everything_that_is_left_out_is_reported() {
     let all = |user| json!({"user": user, "configure": ".*", "write": ".*", "read": ".*"});
     let plan = plan(json!({
-        "users": [{"name": "guest", "password_hash": HASH}, {"name": "admin", "tags": "administrator"}, {"name": "idle"}],
-        "permissions": [all("guest"), all("admin")],
-        "exchanges": [{"name": "later", "type": "x-delayed-message", "arguments": []}],
+        "users": [{"name": "guest", "password_hash": HASH}, {"name": "a/b", "limits": {"max-channels": 1}}, {"name": "idle"}],
+        "permissions": [all("guest"), all("a/b")],
+        "exchanges": [{"name": "later", "type": "x-consistent-hash", "arguments": []}],
         "queues": [{"name": "log", "arguments": {"x-queue-type": "stream"}}],
         "bindings": [{"source": "amq.topic", "destination": "log", "destination_type": "queue"}],
         "parameters": [{"component": "shovel", "name": "out", "value": {"src-uri": "amqp://a:secret@b"}}],
@@ -87,30 +86,39 @@ fn everything_that_is_left_out_is_reported() {
 }
 
 #[test]
-fn highest_policy_becomes_overrides_once() {
+fn policy_below_a_skipped_one_is_skipped_too() {
     let plan = plan(json!({
-        "queues": [{"name": "jobs", "arguments": {"x-message-ttl": 9, "x-max-length": 1, "x-dead-letter-exchange": "own"}}],
         "policies": [
             {"name": "low", "pattern": "", "definition": {"expires": 1}},
-            {"name": "high", "pattern": "^j", "priority": 1, "definition": {"message-ttl": 5, "max-length": 2, "dead-letter-exchange": "x"}},
-            {"name": "other", "pattern": "", "priority": 2, "apply-to": "quorum_queues", "definition": {"expires": 1}},
+            {"name": "odd", "pattern": "a(?=b)", "priority": 1, "definition": {"message-ttl": 5}},
+            {"name": "high", "pattern": "^j", "priority": 2, "definition": {"ha-mode": "all", "federation-upstream": "x"}},
         ],
     }));
-    let Item::Queue(name, declaration, overrides) = &plan.hosts["/"].items[0] else { panic!() };
-    assert_eq!(*overrides, BTreeMap::from([("x-message-ttl".to_owned(), Value::Integer(5))]));
-    let existing = |overrides| DeclaredQueueInfo {
-        declaration: Some(declaration.clone()),
-        overrides,
-        exclusive_to: None,
-        is_expiring: false,
-        messages: 0,
-        consumers: 0,
-        waiting_dead_letters: 0,
-        route_owners: Vec::new(),
-        waiting_for: Vec::new(),
-    };
-    let states = [None, Some(existing(BTreeMap::new())), Some(existing(overrides.clone()))];
-    assert_eq!(states.map(|it| apply::queue_steps(name, declaration, overrides, it).unwrap().len()), [2, 1, 0]);
+    let host = &plan.hosts["/"];
+    assert!(matches!(&host.items[..], [Item::Policy(high)] if high.definition.keys().eq(["ha-mode"])));
+    assert_eq!(Vec::from_iter(host.skipped.iter().map(|it| &it.1)), ["odd", "low"]);
+    assert_eq!((host.problems.len(), host.notes.len()), (1, 1));
+}
+
+#[test]
+fn tags_give_no_more_than_they_did() {
+    for (tags, write, roles, monitors_queues, problems) in [
+        (json!("administrator"), Some(".*"), "admin", false, 0),
+        (json!(["administrator"]), Some(""), "monitor", false, 1),
+        (json!("monitoring, custom"), None, "monitor", false, 0),
+        (json!(["management"]), Some(""), "", true, 0),
+        (json!(["policymaker", "impersonator"]), Some(".*"), "", true, 2),
+    ] {
+        let permissions = write.map(|write| json!({"user": "app", "configure": ".*", "write": write, "read": ".*"}));
+        let users = json!([{"name": "app", "password": "plain", "tags": tags}]);
+        let plan = plan(json!({"users": users, "permissions": Vec::from_iter(permissions)}));
+        let host = &plan.hosts["/"];
+        let [Item::User(user)] = &host.items[..] else { panic!("{tags}: {:?}", plan.problems) };
+        let found = String::from_iter(user.tag_roles.iter().map(Name::as_str));
+        let expected = (roles, monitors_queues, problems);
+        assert_eq!((found.as_str(), texts(user).contains("monitor queue:*"), host.problems.len()), expected, "{tags}");
+        assert!(user.hash.is_some());
+    }
 }
 
 #[test]

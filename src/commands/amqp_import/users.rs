@@ -1,15 +1,18 @@
-//! Translates the passwords and the permissions of RabbitMQ's users.
+//! Translates the passwords, the tags and the permissions of RabbitMQ's users.
 
+use restante_proto::routing::NamePattern;
+use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use restante_proto::Name;
 use restante_proto::limits::PERMISSIONS_PER_ROLE_MAX;
-use restante_proto::security::permission::{Permission, Wildcard};
+use restante_proto::security::access::{ADMIN, MONITOR};
+use restante_proto::security::permission::{Action, Kind, Permission, Wildcard};
 
 use super::definitions::{Permissions, TopicPermissions, User};
-use super::expression::{Matcher, Pattern, patterns};
+use super::expression::{Pattern, patterns};
 
 /// The name under which RabbitMQ checks the default exchange.
 const DEFAULT_EXCHANGE: &str = "amq.default";
@@ -22,8 +25,15 @@ pub struct Names {
     pub exchanges: BTreeSet<Name>,
 }
 
-/// The user's hash in the stored format, if it is one of SHA-256 or SHA-512.
+/// The user's hash in the stored format, if it has a plain password, or a hash of SHA-256 or SHA-512.
 pub fn password_hash(user: &User) -> Option<String> {
+    // RabbitMQ also prefers the plain password. The salt follows from the name, so that a repeated import finds the same hash. The
+    // first login replaces the hash with a stronger one.
+    if let Some(password) = user.password.as_ref().filter(|it| !it.is_empty()) {
+        let salt = &Sha256::digest(&user.name)[..SALT_BYTES];
+        let digest = Sha256::new().chain_update(salt).chain_update(password).finalize();
+        return Some(format!("$rabbitmq${}${}", STANDARD.encode(salt), STANDARD.encode(digest)));
+    }
     let bytes = STANDARD.decode(user.password_hash.as_ref()?).ok()?;
     let (salt, digest) = bytes.split_at_checked(SALT_BYTES)?;
     let is_known = matches!(
@@ -31,6 +41,54 @@ pub fn password_hash(user: &User) -> Option<String> {
         (None | Some("rabbit_password_hashing_sha256"), 32) | (None | Some("rabbit_password_hashing_sha512"), 64)
     );
     is_known.then(|| format!("$rabbitmq${}${}", STANDARD.encode(salt), STANDARD.encode(digest)))
+}
+
+/// What the tags of a user stand for in one namespace.
+#[derive(Default)]
+pub struct Tagged {
+    /// Built-in roles.
+    pub roles: Vec<&'static str>,
+    pub permissions: Vec<Permission>,
+    pub problems: Vec<String>,
+}
+
+/// Whether the tags of `user` let it see a cluster in which it has no permissions.
+pub fn monitors_cluster(user: &User) -> bool {
+    user.tags().iter().any(|tag| matches!(*tag, "administrator" | "monitoring"))
+}
+
+/// Translates the tags of `user`, who has the permissions `given` in a virtual host. No role allows more than those and the tags did.
+pub fn translate_tags(user: &User, given: Option<&Permissions>, has_topic_permissions: bool) -> Tagged {
+    let allows_all =
+        |expression: &String| !expression.is_empty() && patterns(expression).0.iter().any(|it| it.covers(""));
+    let is_unrestricted = !has_topic_permissions
+        && given.is_some_and(|it| [&it.configure, &it.write, &it.read].into_iter().all(allows_all));
+    let mut tagged = Tagged::default();
+    for tag in user.tags() {
+        match tag {
+            "administrator" if is_unrestricted => tagged.roles.push(ADMIN),
+            "administrator" | "monitoring" => tagged.roles.push(MONITOR),
+            "management" | "policymaker" => {
+                let all = [Kind::Queue, Kind::Exchange].map(|kind| Permission::on_all(Action::Monitor, kind));
+                tagged.permissions.extend(all);
+            }
+            _ => {}
+        }
+        let difference = match tag {
+            "administrator" if !is_unrestricted => {
+                "only lets it monitor, because the role admin would lift its other restrictions"
+            }
+            "policymaker" if !tagged.roles.contains(&ADMIN) => {
+                "only lets it monitor, because setting a policy needs the role admin"
+            }
+            "impersonator" => "is left out, because only the role admin may publish with another user's user-id",
+            _ => continue,
+        };
+        tagged.problems.push(format!("the tag {tag} {difference}"));
+    }
+    tagged.roles.sort_unstable();
+    tagged.roles.dedup();
+    tagged
 }
 
 fn permission(rule: &str, Pattern { stem, wildcard }: &Pattern) -> Option<Permission> {
@@ -63,7 +121,7 @@ pub fn translate(
             continue;
         }
         let (patterns, mut is_exact) = patterns(expression);
-        let matcher = Matcher::new(expression);
+        let matcher = NamePattern::new(expression);
         // RabbitMQ matches bytes, and the matcher characters.
         let matches = |name: &str| {
             patterns.iter().any(|it| it.covers(name))

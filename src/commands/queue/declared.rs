@@ -2,7 +2,7 @@
 
 use clap::Args;
 use restante_client::ObjectOwner;
-use restante_client::routing::{BindingTarget, DeclaredQueueInfo, QueueDeclaration, Value};
+use restante_client::routing::{ArgumentSource, BindingTarget, DeclaredQueueInfo, QueueDeclaration, Value};
 use restante_client::{Client, Error, ErrorCode, QueueInfo};
 use restante_http::json;
 use serde::Serialize;
@@ -11,7 +11,7 @@ use super::{Target, view};
 use crate::commands::binding::{self, arguments_text};
 use crate::common::confirm::{Confirm, Loss};
 use crate::common::failure::{Context as _, Failure};
-use crate::common::output::{counted, joined, print_stderr};
+use crate::common::output::{counted, joined, print_stderr, printable};
 use crate::common::{stats, values};
 
 /// The arguments that can remove messages which a queue already holds.
@@ -68,11 +68,18 @@ impl Override {
         let routing = client.routing();
         let found = routing.queue(&target.queue).await.and_then(|it| it.ok_or(Error::Rejected(ErrorCode::NoSuchQueue)));
         let mut queue: DeclaredQueueInfo = found.context(target.cannot("change"))?;
-        let mut changed = self.arguments.iter().map(|(name, _)| name).chain(&self.reset);
-        let loss = Loss::up_to(if changed.any(|name| LIMITS.contains(&name.as_str())) { queue.messages } else { 0 });
-        self.confirm.dropping(format!("changing queue {}", target.queue), async { Ok(loss) }).await?;
+        let before = queue.effective_arguments();
         queue.overrides.retain(|name, _| !self.reset.contains(name));
         queue.overrides.extend(self.arguments.iter().cloned());
+        queue.changed_settings.clear();
+        let after = queue.effective_arguments();
+        let is_tightened = |name: &&str| match [&before, &after].map(|all| all.get(*name).map(|(value, _)| value)) {
+            [Some(Value::Integer(old)), Some(Value::Integer(new))] => new < old,
+            // Without `x-overflow`, a queue drops its head.
+            [old, new] => old != new && (new.is_some() || *name == "x-overflow"),
+        };
+        let loss = Loss::up_to(if LIMITS.iter().any(is_tightened) { queue.messages } else { 0 });
+        self.confirm.dropping(format!("changing queue {}", target.queue), async { Ok(loss) }).await?;
         routing.override_arguments(&target.queue, queue.overrides.clone()).await.context(target.cannot("change"))?;
         if let Some(Value::Text(exchange)) = queue.overrides.get("x-dead-letter-exchange")
             && let Ok(None) = routing.exchange(exchange).await
@@ -102,7 +109,7 @@ pub struct Description {
 pub async fn describe(client: &Client, queue: QueueInfo) -> Result<Description, Error> {
     let found = client.routing().queue(&queue.name).await;
     let declaration = match found {
-        Ok(Some(found)) => Some(json::AmqpQueue::from(found)).filter(|it| it.declared),
+        Ok(Some(found)) => Some(json::AmqpQueue::from(found)).filter(|it| it.declared || it.policy.is_some()),
         Err(error) if !error.needs_upgrade() => return Err(error),
         Ok(None) | Err(_) => return Ok(Description { queue, declaration: None, bindings: Vec::new() }),
     };
@@ -127,12 +134,18 @@ fn lines(queue: &json::AmqpQueue) -> Vec<(&'static str, String)> {
         queue.auto_delete.then(|| "auto-delete".to_owned()),
         queue.exclusive_to.map(|id| format!("exclusive to connection {id}")),
     ];
+    let has_other_sources = queue.argument_sources.values().any(|it| *it != ArgumentSource::Declaration);
+    let effective = queue.effective_arguments.iter().zip(queue.argument_sources.values());
+    let effective = effective.map(|((name, value), source)| format!("{name}={value} ({})", source.name()));
     let waiting = queue.waiting_dead_letters;
     let owners = ObjectOwner::list(&queue.route_owners);
     let lines = [
-        Some(("declared", joined(&Vec::from_iter(flags.into_iter().flatten())))),
-        Some(("arguments", arguments_text(&queue.arguments))),
+        queue.declared.then(|| ("declared", joined(&Vec::from_iter(flags.into_iter().flatten())))),
+        queue.declared.then(|| ("arguments", arguments_text(&queue.arguments))),
+        queue.policy.clone().map(|name| ("policy", name)),
         (!queue.overrides.is_empty()).then(|| ("overrides", arguments_text(&queue.overrides))),
+        has_other_sources.then(|| ("in effect", printable(&joined(&Vec::from_iter(effective))))),
+        (!queue.ignored_arguments.is_empty()).then(|| ("ignored", printable(&joined(&queue.ignored_arguments)))),
         (!owners.is_empty()).then_some(("route owners", owners)),
         (waiting > 0).then(|| {
             let full = Vec::from_iter(queue.waiting_for.iter().map(|(name, count)| format!("{name} ({count})")));

@@ -172,7 +172,8 @@ test("a queue gets limits, and its jobs are looked up, run now and cancelled", a
     await admin.click("Show job");
   }
   await show(later);
-  await admin.click("Run now");
+  // The page's own button has the same name, and appears earlier.
+  await admin.click("Run now", page.getByRole("list", { name: "What helps" }));
   await admin.go("queues/reports", "reports");
   await admin.see("1 Queue limit", why());
   await show(later);
@@ -631,6 +632,15 @@ test("MQTT sessions and retained messages are browsed and deleted", async () => 
   await admin.act("Delete home/hall/#", "Delete");
   await eventually(entries, ["home/v1.2"]);
   assert.equal(await statusOf("mqtt/retained/home.hall.lamp"), 404);
+});
+
+test("a declared queue shows its policy, the sources of its arguments and those that it ignores", async () => {
+  await api("PUT", "../api/policies/%2F/keep", { pattern: "^declared$", definition: { "max-length": 500 } });
+  await api("PUT", "queues/declared/declaration", { arguments: { "x-queue-type": "quorum", "x-queue-mode": "lazy" } });
+  await admin.go("queues/declared/settings", "declared");
+  for (const text of ["keep", "500 Policy", "20 Default", "x-queue-mode"]) await admin.see(text);
+  await api("DELETE", "../api/policies/%2F/keep");
+  await api("DELETE", "queues/declared");
 });
 
 test("no page is wider than a phone, whatever the names are", async () => {

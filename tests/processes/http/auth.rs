@@ -38,7 +38,7 @@ impl Agent {
         self.anonymous().with("Authorization", format!("Bearer {token}"))
     }
 
-    fn basic(&self, user: &str, password: &str) -> Self {
+    pub(crate) fn basic(&self, user: &str, password: &str) -> Self {
         let encoded = base64::engine::general_purpose::STANDARD.encode(format!("{user}:{password}"));
         self.anonymous().with("Authorization", format!("Basic {encoded}"))
     }

@@ -5,6 +5,7 @@ pub(super) mod auth;
 pub(super) mod inbox;
 mod incidents;
 mod jobs;
+mod management;
 mod payloads;
 mod queue_socket;
 pub(super) mod queues;

@@ -234,6 +234,18 @@ export interface components {
             overrides: {
                 [key: string]: unknown;
             };
+            /** @description The name of the policy that applies to it. */
+            policy?: string | null;
+            /** @description The arguments that are in effect. */
+            effective_arguments: {
+                [key: string]: unknown;
+            };
+            /** @description Where each of those comes from. */
+            argument_sources: {
+                [key: string]: components["schemas"]["ArgumentSource"];
+            };
+            /** @description Its arguments, and the keys of its policy, that have no effect. */
+            ignored_arguments: string[];
             /**
              * Format: int64
              * @description Number of its dead letters that are yet to be routed.
@@ -299,6 +311,11 @@ export interface components {
             /** @description Whether it is superseded, or another release of the application was announced more recently. */
             contested: boolean;
         };
+        /**
+         * @description Where the value of an argument comes from.
+         * @enum {string}
+         */
+        ArgumentSource: "setting" | "override" | "declaration" | "policy" | "default";
         /**
          * @description A request to attach as an inbox's consumer.
          * @example {
@@ -1529,6 +1546,17 @@ export interface components {
              * @description Number of those that matched no queue.
              */
             unroutable: number;
+            /** @description Whether it delays the messages that have the header `x-delay`. */
+            delayed: boolean;
+            /**
+             * Format: int64
+             * @description Number of messages that wait in it for their delay.
+             */
+            delayed_messages: number;
+            /** @description The name of the policy that applies to it. */
+            policy?: string | null;
+            /** @description The alternate exchange that this policy gives it, unless it was declared with one. */
+            policy_alternate?: string | null;
         };
         /**
          * @description How an exchange selects bindings for a message.
@@ -1552,6 +1580,8 @@ export interface components {
             internal?: boolean | null;
             /** @description The exchange that routes the messages which match no binding. */
             alternate?: string | null;
+            /** @description Whether a message with the header `x-delay` is routed only after that many milliseconds, as by RabbitMQ's `x-delayed-message`. */
+            delayed?: boolean | null;
         };
         /** @description A page of exchanges. */
         Exchanges: {

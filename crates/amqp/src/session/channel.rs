@@ -4,6 +4,7 @@
 //! starts once those before it are committed, and holds back the channel until it has its answer. Other channels go on.
 //! Only a `basic.get` starts while acks are not committed yet, so that they share its log entry. Its answer waits for them.
 
+use super::transactions::Transaction;
 use std::collections::VecDeque;
 
 use amq_protocol::protocol::{AMQPClass, access, basic, channel, confirm};
@@ -94,6 +95,8 @@ pub(super) struct Channel {
     pub unanswered: usize,
     /// Set in confirm mode.
     pub confirms: Option<Confirms>,
+    /// Set in transaction mode.
+    pub transaction: Option<Box<Transaction>>,
     pub deliveries: Deliveries,
     /// The queue that an empty name stands for.
     pub last_queue: Option<Name>,
@@ -113,6 +116,7 @@ impl Channel {
             assembly: Assembly::default(),
             unanswered: 0,
             confirms: None,
+            transaction: None,
             deliveries: Deliveries::new(number),
             last_queue: None,
             reply_queue: None,
@@ -224,7 +228,8 @@ impl Channel {
     /// Lets acks pass a method that waits for a blocked publish, because only they may free the space that it needs.
     fn settle_early(&mut self, shared: &mut Shared) {
         for (step, bytes) in std::mem::take(&mut self.backlog) {
-            if step.is_settlement() {
+            // In a transaction, a later ack belongs to the next commit.
+            if step.is_settlement() && self.transaction.is_none() {
                 shared.backlog_bytes -= bytes;
                 self.start(shared, step);
             } else {
@@ -247,6 +252,7 @@ impl Channel {
                 self.phase = Phase::Open;
                 self.deliveries = Deliveries::new(self.number);
                 self.confirms = None;
+                self.transaction = None;
                 self.last_queue = None;
                 self.send(shared, AMQPClass::Channel(OpenOk(channel::OpenOk {})));
             }
@@ -271,6 +277,9 @@ impl Channel {
             AMQPClass::Queue(method) => self.on_queue(shared, method)?,
             AMQPClass::Exchange(method) => self.on_exchange(shared, method)?,
             AMQPClass::Confirm(confirm::AMQPMethod::Select(select)) => {
+                if self.transaction.is_some() {
+                    return Err(Failure::new(Code::PreconditionFailed, "cannot switch from tx to confirm mode"));
+                }
                 self.confirms.get_or_insert_default();
                 if !select.nowait {
                     self.send(shared, AMQPClass::Confirm(confirm::AMQPMethod::SelectOk(confirm::SelectOk {})));
@@ -290,12 +299,7 @@ impl Channel {
             AMQPClass::Access(access::AMQPMethod::Request(_)) => {
                 self.send(shared, AMQPClass::Access(access::AMQPMethod::RequestOk(access::RequestOk {})));
             }
-            AMQPClass::Tx(_) => {
-                return Err(Failure::new(
-                    Code::NotImplemented,
-                    "transactions are not supported; use publisher confirms",
-                ));
-            }
+            AMQPClass::Tx(method) => self.on_tx(shared, method)?,
             _ => return Err(super::errors::not_for_clients()),
         }
         Ok(())
@@ -324,7 +328,11 @@ impl Channel {
             (Ok(answer), Then::Reply(success)) => self.reply_after_commit(success.map(|it| it.method(&answer))),
             (Ok(answer), Then::Consume(subscription)) => self.attach(shared, subscription, &answer),
             (Ok(answer), Then::Get(get)) => self.wait = Some(Box::new(Wait::Fetched(get, answer))),
-            (Ok(_), Then::Publish(message)) if self.phase == Phase::Open => self.on_exchange_found(shared, message),
+            (Ok(_), Then::Publish(message)) if self.phase == Phase::Open => {
+                if let Err(failure) = self.on_exchange_found(shared, message) {
+                    self.fail(shared, failure.during(codec::PUBLISH));
+                }
+            }
             (Ok(_), Then::Publish(_)) => {}
         }
     }
@@ -369,6 +377,9 @@ impl Channel {
     }
 
     fn close(&mut self, shared: &mut Shared, failure: Option<Failure>) {
+        // A commit whose publishes have failed is answered by the close.
+        self.wait.take_if(|wait| failure.is_some() && matches!(**wait, Wait::Commit(Some(AMQPClass::Tx(_)))));
+        self.roll_back(shared);
         self.phase = Phase::Closing(failure);
         self.deliveries.is_active = false;
         self.release_held(shared);

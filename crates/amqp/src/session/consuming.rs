@@ -4,6 +4,7 @@ use amq_protocol::protocol::{AMQPClass, basic};
 use amq_protocol::types::ShortString;
 use restante_proto::messaging::consumer::{ConsumerLabel, ConsumerSource};
 use restante_proto::queue::{Nack, Settlement};
+use restante_proto::routing::layers::{CONSUMER_TIMEOUT, consumer_timeout_ms};
 use restante_proto::routing::{QueueDeclaration, REPLY_QUEUE_PREFIX, RoutingChange, Value};
 use restante_proto::{ConsumerId, ErrorCode, Name};
 
@@ -28,6 +29,8 @@ pub(super) struct Subscription {
     pub queue: Name,
     pub no_ack: bool,
     pub is_quorum: bool,
+    /// Its own `x-consumer-timeout`, which replaces that of its queue.
+    pub timeout_ms: Option<u64>,
     is_exclusive: bool,
     priority: i32,
     nowait: bool,
@@ -41,9 +44,9 @@ impl Channel {
     pub fn on_basic(&mut self, shared: &mut Shared, method: basic::AMQPMethod) -> Result<(), Failure> {
         use basic::AMQPMethod as Method;
         match method {
-            Method::Ack(it) => self.deliveries.settle(shared, it.delivery_tag, it.multiple, &Settlement::Ack)?,
-            Method::Nack(it) => self.deliveries.settle(shared, it.delivery_tag, it.multiple, &rejection(it.requeue))?,
-            Method::Reject(it) => self.deliveries.settle(shared, it.delivery_tag, false, &rejection(it.requeue))?,
+            Method::Ack(it) => self.settle(shared, it.delivery_tag, it.multiple, &Settlement::Ack)?,
+            Method::Nack(it) => self.settle(shared, it.delivery_tag, it.multiple, &rejection(it.requeue))?,
+            Method::Reject(it) => self.settle(shared, it.delivery_tag, false, &rejection(it.requeue))?,
             Method::Consume(consume) => self.consume(shared, consume)?,
             Method::Cancel(cancel) => self.cancel(shared, cancel),
             Method::Get(basic::Get { queue, no_ack }) => self.get(shared, self.queue_name(&queue)?, no_ack),
@@ -65,6 +68,13 @@ impl Channel {
             _ => return Err(not_for_clients()),
         }
         Ok(())
+    }
+
+    fn settle(&mut self, shared: &mut Shared, tag: u64, multiple: bool, how: &Settlement) -> Result<(), Failure> {
+        match self.transaction {
+            Some(_) => self.deliveries.settle_at_commit(tag, multiple, how),
+            None => self.deliveries.settle(shared, tag, multiple, how),
+        }
     }
 
     /// The channel's address for direct reply-to. The queue exists while it has its consumer.
@@ -94,6 +104,10 @@ impl Channel {
             Some(&Value::Integer(priority)) => priority.clamp(i32::MIN.into(), i32::MAX.into()) as i32,
             Some(_) => return Err(subject.invalid_argument(shared, PRIORITY, "use an integer")),
         };
+        let invalid_timeout =
+            || subject.invalid_argument(shared, CONSUMER_TIMEOUT, "use a positive number of milliseconds");
+        let timeout_ms = arguments.get(CONSUMER_TIMEOUT).map(|it| consumer_timeout_ms(it).ok_or_else(invalid_timeout));
+        let timeout_ms = timeout_ms.transpose()?;
         let call = if queue.as_str() != REPLY_TO {
             Call::QueueKind(queue.clone())
         } else if !no_ack {
@@ -105,8 +119,16 @@ impl Channel {
             let declaration = QueueDeclaration { exclusive: true, auto_delete: true, ..QueueDeclaration::default() };
             Call::Change(RoutingChange::DeclareQueue { name: queue.clone(), declaration })
         };
-        let subscription =
-            Subscription { tag, queue, no_ack, is_quorum: false, is_exclusive: exclusive, priority, nowait };
+        let subscription = Subscription {
+            tag,
+            queue,
+            no_ack,
+            is_quorum: false,
+            timeout_ms,
+            is_exclusive: exclusive,
+            priority,
+            nowait,
+        };
         self.call(shared, call, subject, Then::Consume(subscription));
         Ok(())
     }

@@ -5,9 +5,14 @@
 //! workers can have it and this server holds nothing. Paused consumers resume in turn.
 //!
 //! A worker retries a job by publishing a copy and acking the original. So a settlement is **held** until the publishes before
-//! it have their outcomes, or a crash could lose both. A blocked connection holds none, because only acks may free the space.
+//! it have their outcomes, or a crash could lose both. A blocked connection holds none, because only acks may free the space,
+//! except in a transaction.
 
+use super::timeouts::{Check, DeliveryTimes};
+use restante_runtime::Instant;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use amq_protocol::protocol::{AMQPClass, basic};
 use amq_protocol::types::ShortString;
@@ -40,6 +45,8 @@ struct ChannelConsumer {
     unacked: u32,
     /// The limit that its queue was told. It is 0 while the consumer is paused or cancelled.
     prefetch: u32,
+    /// The limit per consumer that its channel had when it started.
+    limit: Option<u32>,
     /// Whether it only remains for the acks of what was sent.
     is_cancelled: bool,
 }
@@ -56,6 +63,7 @@ impl ChannelConsumer {
 /// The prefetch limits of a channel. They do not apply to `basic.get`, or to consumers that do not ack.
 #[derive(Debug, Default)]
 struct Limits {
+    /// The limit of the consumers that start from now on.
     per_consumer: Option<u32>,
     per_channel: Option<u32>,
     /// Number of unacked messages of all consumers.
@@ -69,10 +77,11 @@ impl Limits {
         self.per_channel.is_some_and(|limit| self.used >= limit)
     }
 
-    /// The prefetch of a consumer that holds `unacked` messages. It is at least 1, so that a consumer with a message gets a turn.
-    fn prefetch(&self, no_ack: bool, unacked: u32) -> u32 {
+    /// The prefetch of a consumer that has this `limit` and holds `unacked` messages. It is at least 1,
+    /// so that a consumer with a message gets a turn.
+    fn prefetch(&self, no_ack: bool, limit: Option<u32>, unacked: u32) -> u32 {
         let left = self.per_channel.map(|limit| limit.saturating_sub(self.used - unacked).max(1));
-        let limit = left.into_iter().chain(self.per_consumer).min();
+        let limit = left.into_iter().chain(limit).min();
         let steps = 2 + if self.grows { unacked / UNLIMITED_PREFETCH_STEP } else { 0 };
         let unlimited = (steps * UNLIMITED_PREFETCH_STEP).min(BOUND_PREFETCH_MAX);
         if no_ack { NO_ACK_PREFETCH } else { limit.unwrap_or(unlimited) }
@@ -93,6 +102,13 @@ pub(super) struct Deliveries {
     last_tag: u64,
     /// The lease of each delivery tag.
     unacked: BTreeMap<u64, (ConsumerId, Tag)>,
+    times: DeliveryTimes,
+    /// The queue of each unacked `basic.get`.
+    fetched_from: BTreeMap<ConsumerId, Name>,
+    /// Whether its settlements come from transactions.
+    has_committed: bool,
+    /// The settlements of the open transaction in order, each with its delivery tag.
+    transaction: Vec<(u64, (ConsumerId, Tag), Settlement)>,
     /// The sequence of the channel's last publish.
     pub last_publish: u64,
     /// The held settlements in order, each with the sequence of the publish that it waits for.
@@ -127,14 +143,23 @@ impl Deliveries {
     }
 
     pub fn initial_prefetch(&self, no_ack: bool) -> u32 {
-        Limits { used: 0, ..self.limits }.prefetch(no_ack, 0)
+        Limits { used: 0, ..self.limits }.prefetch(no_ack, self.limits.per_consumer, 0)
     }
 
     pub fn add(&mut self, id: ConsumerId, subscription: Subscription) {
         let prefetch = self.initial_prefetch(subscription.no_ack);
         self.tags.insert(subscription.tag.clone(), id);
-        self.consumers
-            .insert(id, ChannelConsumer { subscription, delivered: Tag(0), unacked: 0, prefetch, is_cancelled: false });
+        self.consumers.insert(
+            id,
+            ChannelConsumer {
+                subscription,
+                delivered: Tag(0),
+                unacked: 0,
+                prefetch,
+                limit: self.limits.per_consumer,
+                is_cancelled: false,
+            },
+        );
     }
 
     /// Whether the client's acks, limits and cancellations so far are committed.
@@ -179,6 +204,7 @@ impl Deliveries {
                     shared.consumers.settle(id, lease, Settlement::Ack);
                 } else {
                     self.unacked.insert(self.last_tag, (id, lease));
+                    shared.has_new_deliveries = true;
                     consumer.unacked += 1;
                     self.has_passed_step |= consumer.unacked.is_multiple_of(UNLIMITED_PREFETCH_STEP);
                     self.limits.used += 1;
@@ -215,30 +241,86 @@ impl Deliveries {
             self.settle_lease(shared, (consumer, lease), &Settlement::Ack);
         } else {
             self.unacked.insert(self.last_tag, (consumer, lease));
+            self.fetched_from.insert(consumer, queue.clone());
+            shared.has_new_deliveries = true;
         }
     }
 
-    /// Settles the delivery `tag`, and with `multiple` all earlier ones. The tag 0 then stands for the last.
-    pub fn settle(&mut self, shared: &mut Shared, tag: u64, multiple: bool, how: &Settlement) -> Result<(), Failure> {
+    /// Removes the delivery `tag` from the unacked ones, and with `multiple` all earlier ones, and passes each to `settle`. The tag 0
+    /// then stands for the last.
+    fn take_unacked(
+        &mut self,
+        tag: u64,
+        multiple: bool,
+        mut settle: impl FnMut(&mut Self, u64, (ConsumerId, Tag)),
+    ) -> Result<(), Failure> {
         let last = self.unacked.remove(&tag);
         let is_all = multiple && tag == 0;
         if last.is_none() && !is_all {
             return Err(Failure::new(Code::PreconditionFailed, format_args!("unknown delivery tag {tag}")));
         }
+        while multiple && let Some(first) = self.unacked.first_entry().filter(|first| is_all || *first.key() < tag) {
+            let (earlier, lease) = first.remove_entry();
+            settle(self, earlier, lease);
+        }
+        last.into_iter().for_each(|lease| settle(self, tag, lease));
+        Ok(())
+    }
+
+    /// Settles the delivery `tag`, and with `multiple` all earlier ones.
+    pub fn settle(&mut self, shared: &mut Shared, tag: u64, multiple: bool, how: &Settlement) -> Result<(), Failure> {
         if !self.has_held() {
             self.settled = 0;
         }
-        while multiple && let Some(first) = self.unacked.first_entry().filter(|first| is_all || *first.key() < tag) {
-            let lease = first.remove();
-            self.settle_or_hold(shared, lease, how);
+        self.take_unacked(tag, multiple, |this, _, lease| this.settle_or_hold(shared, lease, how))
+    }
+
+    /// Like [`Self::settle`], but takes effect only with [`Self::commit`].
+    pub fn settle_at_commit(&mut self, tag: u64, multiple: bool, how: &Settlement) -> Result<(), Failure> {
+        self.take_unacked(tag, multiple, |this, tag, lease| this.transaction.push((tag, lease, how.clone())))
+    }
+
+    /// Applies the settlements of the open transaction, after its publishes.
+    pub fn commit(&mut self, shared: &mut Shared) {
+        self.has_committed = true;
+        self.settled = 0;
+        for (_, lease, how) in std::mem::take(&mut self.transaction) {
+            self.settle_or_hold(shared, lease, &how);
         }
-        last.into_iter().for_each(|lease| self.settle_or_hold(shared, lease, how));
-        Ok(())
+    }
+
+    /// Forgets the settlements of the open transaction.
+    pub fn roll_back(&mut self) {
+        self.unacked.extend(std::mem::take(&mut self.transaction).into_iter().map(|(tag, lease, _)| (tag, lease)));
+    }
+
+    /// Looks for a delivery that has been unacked for too long. `timeout_ms` returns the timeout of a queue.
+    pub fn check_timeouts(&mut self, now: Instant, timeout_ms: impl Fn(&Name) -> Option<u64>) -> Check {
+        if !self.is_active {
+            return Check::Passed(None);
+        }
+        // A settlement that is not committed does not stop the timeout.
+        let mut unacked = Cow::Borrowed(&self.unacked);
+        self.transaction.iter().for_each(|(tag, lease, _)| _ = unacked.to_mut().insert(*tag, *lease));
+        self.times.check(&unacked, now, || {
+            let holding = self.consumers.iter().filter(|(_, it)| it.unacked > 0);
+            let consumers = holding.map(|(id, it)| (id, it.subscription.timeout_ms, &it.subscription.queue));
+            let all = consumers.chain(self.fetched_from.iter().map(|(id, queue)| (id, None, queue)));
+            let mut of_queues = BTreeMap::new();
+            let timeouts = all.filter_map(|(id, own, queue)| {
+                let millis = own.or_else(|| *of_queues.entry(queue).or_insert_with(|| timeout_ms(queue)))?;
+                Some((*id, Duration::from_millis(millis)))
+            });
+            timeouts.collect()
+        })
     }
 
     fn settle_or_hold(&mut self, shared: &mut Shared, lease: (ConsumerId, Tag), how: &Settlement) {
         let publish = self.last_publish.max(shared.last_without_confirm);
-        if self.has_held() || self.settled >= SETTLED_PER_COMMIT_MAX || shared.awaits_outcome(publish) {
+        if self.has_held()
+            || self.settled >= SETTLED_PER_COMMIT_MAX
+            || shared.awaits_outcome(publish, self.has_committed)
+        {
             self.held.push_back((publish, lease, how.clone()));
         } else {
             self.settle_lease(shared, lease, how);
@@ -256,7 +338,7 @@ impl Deliveries {
             self.settled = 0;
         }
         while self.settled < SETTLED_PER_COMMIT_MAX
-            && self.held.front().is_some_and(|(publish, ..)| !shared.awaits_outcome(*publish))
+            && self.held.front().is_some_and(|(publish, ..)| !shared.awaits_outcome(*publish, self.has_committed))
             && let Some((_, lease, how)) = self.held.pop_front()
         {
             self.settle_lease(shared, lease, &how);
@@ -279,7 +361,7 @@ impl Deliveries {
         self.settled += 1;
         self.has_uncommitted_nack |= *how != Settlement::Ack;
         self.uncommitted.insert(id);
-        let Some(consumer) = self.consumers.get_mut(&id) else { return };
+        let Some(consumer) = self.consumers.get_mut(&id) else { return drop(self.fetched_from.remove(&id)) };
         self.has_passed_step |= consumer.unacked.is_multiple_of(UNLIMITED_PREFETCH_STEP);
         consumer.unacked -= 1;
         self.limits.used -= 1;
@@ -294,13 +376,15 @@ impl Deliveries {
         self.limits.per_channel = limit.filter(|_| is_global);
         if !is_global {
             self.limits.per_consumer = limit;
+            let running = self.consumers.values_mut().filter(|_| shared.terms.negotiated.changes_running_consumers);
+            running.for_each(|consumer| consumer.limit = limit);
         }
         self.apply_limits(shared);
     }
 
     fn apply_limits(&mut self, shared: &mut Shared) {
         for (id, consumer) in self.consumers.iter_mut().filter(|(_, it)| it.prefetch > 0) {
-            let prefetch = self.limits.prefetch(consumer.subscription.no_ack, consumer.unacked);
+            let prefetch = self.limits.prefetch(consumer.subscription.no_ack, consumer.limit, consumer.unacked);
             if self.limits.is_reached() && consumer.unacked > 0 && !self.paused.is_empty() {
                 // Its queue would answer each ack with a new message, so the paused consumers would never get a turn.
                 consumer.pause(shared, *id);
@@ -327,7 +411,7 @@ impl Deliveries {
             && shared.consumers.is_settled(id)
             && let Some(consumer) = self.consumers.get_mut(&id)
         {
-            consumer.prefetch = self.limits.prefetch(consumer.subscription.no_ack, consumer.unacked);
+            consumer.prefetch = self.limits.prefetch(consumer.subscription.no_ack, consumer.limit, consumer.unacked);
             shared.consumers.set_prefetch(id, consumer.prefetch);
             self.resumed = self.paused.pop_front();
         }
@@ -376,6 +460,10 @@ impl Deliveries {
     ///
     /// A detach returns its consumer's leases in one entry. If there are many, they are first held as nacks; call it again after those.
     pub fn close(&mut self, shared: &mut Shared) {
+        // The end of the connection returns them instead, which the default delivery limit of a quorum queue does not count.
+        if shared.is_forced {
+            return self.consumers.iter_mut().for_each(|(id, consumer)| consumer.pause(shared, *id));
+        }
         if self.unacked.len() > RETURNED_AT_ONCE_MAX as usize {
             self.consumers.iter_mut().for_each(|(id, consumer)| consumer.pause(shared, *id));
             let unacked = std::mem::take(&mut self.unacked).into_values();

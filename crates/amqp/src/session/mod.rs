@@ -8,6 +8,8 @@
 //! * `publishing`: assembles messages, and confirms and returns them.
 //! * `consuming`: starts and cancels consumers.
 //! * `deliveries`: delivery tags, acks and prefetch limits.
+//! * `timeouts`: `x-consumer-timeout`.
+//! * `transactions`: holds publishes and acks until `tx.commit`.
 //! * `errors`: RabbitMQ's reply codes and texts for the broker's errors.
 
 mod channel;
@@ -17,7 +19,9 @@ mod errors;
 mod publishing;
 #[cfg(test)]
 mod tests;
+mod timeouts;
 mod topology;
+mod transactions;
 
 use std::collections::BTreeMap;
 
@@ -153,6 +157,12 @@ struct Shared {
     /// The announced size of the messages whose bodies are still arriving, in bytes.
     unfinished_bytes: usize,
     unfinished_messages: usize,
+    /// Memory of the messages in open transactions, in bytes.
+    transaction_bytes: usize,
+    /// Whether a message was delivered since the timeouts were last scheduled.
+    has_new_deliveries: bool,
+    /// Whether the connection ends for a reason on the server's side, so that its client is not at fault for its unacked messages.
+    is_forced: bool,
     /// A reused buffer for the headers of one message.
     head: BytesMut,
     counts: Counts,
@@ -169,8 +179,8 @@ impl Shared {
     }
 
     /// Whether the settlements after the publish `sequence` must wait.
-    fn awaits_outcome(&self, sequence: u64) -> bool {
-        sequence > self.publisher.confirmed() && self.publisher.blocked().is_none()
+    fn awaits_outcome(&self, sequence: u64, is_transaction: bool) -> bool {
+        sequence > self.publisher.confirmed() && (is_transaction || self.publisher.blocked().is_none())
     }
 
     fn has_room_for_messages(&self) -> bool {
@@ -189,6 +199,8 @@ pub struct AmqpSession {
     is_updating_secret: bool,
     /// Whether the channels were told that the connection is ending.
     is_draining: bool,
+    /// When [`Self::check_timeouts`] next has something to do.
+    timeouts_due: Option<Instant>,
 }
 
 impl AmqpSession {
@@ -210,6 +222,9 @@ impl AmqpSession {
             backlog_bytes: 0,
             unfinished_bytes: 0,
             unfinished_messages: 0,
+            transaction_bytes: 0,
+            has_new_deliveries: false,
+            is_forced: false,
             head: BytesMut::new(),
             counts: Counts::default(),
             failures: Vec::new(),
@@ -219,7 +234,15 @@ impl AmqpSession {
         };
         let channels = Default::default();
         let busy = Default::default();
-        Self { channels, busy, shared, is_blocked: false, is_updating_secret: false, is_draining: false }
+        Self {
+            channels,
+            busy,
+            shared,
+            is_blocked: false,
+            is_updating_secret: false,
+            is_draining: false,
+            timeouts_due: None,
+        }
     }
 
     /// The bytes to send to the client. The caller removes what it has written.
@@ -232,14 +255,14 @@ impl AmqpSession {
         self.shared.publisher.bytes() + self.shared.backlog_bytes
     }
 
-    /// Memory that the messages whose bodies are still arriving will take, in bytes.
+    /// Memory that the messages whose bodies are still arriving will take, with that of open transactions, in bytes.
     pub fn unfinished_bytes(&self) -> usize {
-        self.shared.unfinished_bytes
+        self.shared.unfinished_bytes + self.shared.transaction_bytes
     }
 
-    /// Whether messages are arriving on several channels at once.
+    /// Whether several messages are unfinished: they arrive on several channels at once, or wait for a commit.
     pub fn is_interleaving(&self) -> bool {
-        self.shared.unfinished_messages > 1
+        self.shared.unfinished_messages > 1 || self.shared.transaction_bytes > 0
     }
 
     /// Whether the session takes more frames, if [`Self::waiting_bytes`] may reach `budget_bytes`.
@@ -356,6 +379,7 @@ impl AmqpSession {
     pub fn force_close(&mut self, error: &ErrorCode) {
         // The wait for `close-ok` has no timeout, so it must not keep a blocked connection on a server that is leaving.
         self.shared.ending.take_if(|ending| *ending == Ending::Closed && self.is_blocked);
+        self.shared.is_forced |= self.shared.ending.is_none();
         self.end(Ending::Failed(Failure::new(Code::ConnectionForced, error)));
     }
 
@@ -374,9 +398,32 @@ impl AmqpSession {
         }
     }
 
-    /// When [`Self::advance`] must be called at the latest.
+    /// When [`Self::check_timeouts`] and [`Self::advance`] must be called at the latest.
     pub fn deadline(&self) -> Option<Instant> {
-        self.shared.publisher.deadline()
+        self.shared.publisher.deadline().into_iter().chain(self.timeouts_due).min()
+    }
+
+    /// Closes the channels that have left a delivery unacked for too long. `timeout_ms` returns the `x-consumer-timeout` of a queue.
+    /// Call [`Self::advance`] afterwards.
+    pub fn check_timeouts(&mut self, now: Instant, timeout_ms: impl Fn(&Name) -> Option<u64>) {
+        if self.timeouts_due.take_if(|due| *due <= now).is_none() {
+            return;
+        }
+        for (number, channel) in &mut self.channels {
+            match channel.deliveries.check_timeouts(now, &timeout_ms) {
+                timeouts::Check::Passed(next) => self.timeouts_due = self.timeouts_due.into_iter().chain(next).min(),
+                timeouts::Check::TimedOut(timeout) => {
+                    // Applications and alerts match RabbitMQ's text.
+                    let reason = format_args!(
+                        "delivery acknowledgement on channel {number} timed out. Timeout value used: {} ms. \
+                         Ack sooner, or raise x-consumer-timeout",
+                        timeout.as_millis()
+                    );
+                    channel.mark_busy(&mut self.busy);
+                    channel.fail(&mut self.shared, Failure::new(Code::PreconditionFailed, reason));
+                }
+            }
+        }
     }
 
     /// Sends confirms, and continues with the methods that have waited. Call it after frames, events and answers, and
@@ -388,6 +435,9 @@ impl AmqpSession {
         if self.shared.ending.is_some() && !std::mem::replace(&mut self.is_draining, true) {
             self.channels.values_mut().for_each(|channel| channel.mark_busy(&mut self.busy));
             self.advance_channels();
+        }
+        if std::mem::take(&mut self.shared.has_new_deliveries) {
+            self.timeouts_due = self.timeouts_due.into_iter().chain([now + timeouts::CHECK_DELAY]).min();
         }
     }
 

@@ -190,20 +190,28 @@ impl Channel {
                 shared.lookups += 1;
                 self.call(shared, Call::FindExchange(name), subject, Then::Publish(message));
             }
-            _ => self.submit(shared, message),
+            _ => self.submit_or_hold(shared, message)?,
         }
         Ok(())
     }
 
-    pub fn on_exchange_found(&mut self, shared: &mut Shared, message: Message) {
+    fn submit_or_hold(&mut self, shared: &mut Shared, message: Message) -> Result<(), Failure> {
+        match &mut self.transaction {
+            Some(transaction) => transaction.hold(shared, message)?,
+            None => self.submit(shared, message),
+        }
+        Ok(())
+    }
+
+    pub fn on_exchange_found(&mut self, shared: &mut Shared, message: Message) -> Result<(), Failure> {
         if shared.exchanges.len() >= KNOWN_EXCHANGES_MAX {
             shared.exchanges.clear();
         }
         shared.exchanges.insert(route(&message.outgoing).0.to_owned());
-        self.submit(shared, message);
+        self.submit_or_hold(shared, message)
     }
 
-    fn submit(&mut self, shared: &mut Shared, Message { outgoing, is_mandatory, .. }: Message) {
+    pub fn submit(&mut self, shared: &mut Shared, Message { outgoing, is_mandatory, .. }: Message) {
         shared.publisher.push(outgoing, Origin { channel: self.number, is_mandatory });
         shared.counts.publishes += 1;
         self.unanswered += 1;
@@ -237,6 +245,12 @@ impl Channel {
             }
             _ => true,
         };
+        if !is_accepted && self.transaction.is_some() {
+            self.deliveries.revoke_held(shared.publisher.confirmed());
+            let reason = "partial tx completion: a full queue has refused a message, so the acks are not applied";
+            return self
+                .fail(shared, Failure::new(Code::PreconditionFailed, reason).during(super::transactions::COMMIT));
+        }
         if !is_accepted {
             self.send_confirms(shared);
         }

@@ -28,14 +28,24 @@ struct Rig {
 
 impl Rig {
     fn new() -> Self {
-        let negotiated = Negotiated::default();
+        Self::with(Negotiated::default(), method!(Confirm confirm::Select, nowait: true))
+    }
+
+    /// Channel 1 is in transaction mode.
+    fn transactional() -> Self {
+        Self::with(Negotiated::default(), method!(Tx tx::Select))
+    }
+
+    /// `select` sets the mode of channel 1.
+    fn with(negotiated: Negotiated, select: AMQPClass) -> Self {
         let server = Name::new("a").unwrap();
         let session =
             AmqpSession::new(Terms { negotiated, connection: Id(1), server, max_payload: 1 << 20, seed: [0; 32] });
         let mut rig = Self { session, client: Encoder::new(4096), outcomes: 0, consumers: 0 };
         (1..=2).for_each(|number| rig.send(number, method!(Channel channel::Open)));
-        rig.send(1, method!(Confirm confirm::Select, nowait: true));
         rig.expect(["1 Channel(OpenOk", "2 Channel(OpenOk"]);
+        rig.send(1, select);
+        rig.methods();
         rig
     }
 
@@ -241,12 +251,77 @@ fn channel_costs_no_command() {
 
 /// Celery 5.7.0 raises its prefetch for each countdown, and FastStream 0.7.8 sets none (recorded against RabbitMQ 4.2.5).
 #[test]
-fn qos_applies_to_running_consumers() {
-    let mut rig = Rig::new();
-    assert_eq!(rig.consume("q", false), "attach 16384");
-    rig.send(1, method!(Basic basic::Qos, prefetch_count: 5));
-    assert_eq!(rig.commit(), ["1 prefetch 5"]);
-    rig.expect(["QosOk"]);
+fn qos_applies_to_running_consumers_only_for_py_amqp() {
+    for (changes_running_consumers, commands) in [(true, "1 prefetch 5"), (false, "")] {
+        let negotiated = Negotiated { changes_running_consumers, ..Negotiated::default() };
+        let mut rig = Rig::with(negotiated, method!(Confirm confirm::Select));
+        assert_eq!(rig.consume("q", false), "attach 16384");
+        rig.send(1, method!(Basic basic::Qos, prefetch_count: 5));
+        assert_eq!(rig.commit().concat(), commands);
+        rig.expect(["QosOk"]);
+        assert_eq!(rig.consume("r", false), "attach 5");
+    }
+}
+
+#[test]
+fn commit_stores_its_publishes_before_its_acks_and_is_answered_after_both() {
+    let mut rig = Rig::transactional();
+    rig.consume("q", false);
+    rig.lease(1, 1, 2);
+    rig.commit();
+    rig.ack(1, false);
+    rig.publish(2);
+    assert!(rig.session.take_commands().is_empty() && rig.commit().is_empty());
+    rig.send(1, method!(Tx tx::Commit));
+    assert_eq!(rig.session.take_commands().len(), 1);
+    assert_eq!(rig.commit(), NOTHING);
+    rig.outcomes(&[STORED, STORED]);
+    rig.expect([]);
+    assert_eq!(rig.commit(), ["1 Ack 1-1"]);
+    rig.expect(["CommitOk"]);
+}
+
+#[test]
+fn rollback_discards_publishes_and_leaves_deliveries_unacked() {
+    let mut rig = Rig::transactional();
+    rig.consume("q", false);
+    rig.lease(1, 1, 2);
+    rig.commit();
+    rig.ack(2, true);
+    rig.publish(1);
+    rig.send(1, method!(Tx tx::Rollback));
+    rig.expect(["RollbackOk"]);
+    rig.ack(2, false);
+    rig.send(1, method!(Tx tx::Commit));
+    assert!(rig.session.take_commands().is_empty() && rig.session.unfinished_bytes() == 0);
+    assert_eq!(rig.commit(), ["1 Ack 2-2"]);
+}
+
+#[test]
+fn refused_publish_fails_its_commit_and_acks_nothing() {
+    let mut rig = Rig::transactional();
+    rig.consume("q", false);
+    rig.lease(1, 1, 1);
+    rig.ack(1, false);
+    rig.publish(1);
+    rig.send(1, method!(Tx tx::Commit));
+    rig.outcomes(&[SendOutcome::Rejected(SendRejection::LengthLimit)]);
+    assert!(![rig.commit(), rig.commit()].concat().concat().contains("Ack"));
+    rig.expect(["partial tx completion"]);
+}
+
+#[test]
+fn transaction_is_bounded() {
+    let mut rig = Rig::transactional();
+    for _ in 0..16 {
+        rig.expect([]);
+        rig.publish_with("", &[0, 0], &vec![0; 1 << 20]);
+        while !rig.client.bytes.is_empty() {
+            rig.turn();
+        }
+    }
+    rig.expect(["commit more often"]);
+    assert_eq!((rig.code(), rig.session.unfinished_bytes()), (None, 0));
 }
 
 /// Celery 5.6.2 can set the global flag (recorded against RabbitMQ 4.2.5).
@@ -373,6 +448,22 @@ fn blocked_publish_is_announced_and_lets_acks_pass() {
     rig.expect(["(Blocked", "Unblocked", "Ack"]);
 }
 
+#[test]
+fn blocked_commit_holds_its_acks() {
+    let mut rig = Rig::transactional();
+    rig.consume("q", false);
+    rig.lease(1, 1, 1);
+    rig.commit();
+    rig.publish(1);
+    rig.ack(1, false);
+    rig.send(1, method!(Tx tx::Commit));
+    let reason = SendFailure::Blocked(SendRejection::QueueFull);
+    rig.reply(Reply::SendFailed { producer: Id(1), sequence: Sequence(1), reason }, Vec::new());
+    assert_eq!(rig.commit(), NOTHING);
+    rig.outcomes(&[STORED]);
+    assert_eq!(rig.commit(), ["1 Ack 1-1"]);
+}
+
 /// NestJS 12.6.3 and FastStream 0.7.8 use direct reply-to; the latter declares it first (recorded against RabbitMQ 4.2.5).
 #[test]
 fn direct_reply_to_needs_its_consumer() {
@@ -417,7 +508,6 @@ fn errors_have_the_texts_that_clients_match() {
 fn violations_and_unsupported_features_are_refused() {
     for (number, method, code) in [
         (1, method!(Channel channel::Flow), Code::NotImplemented),
-        (1, method!(Tx tx::Select), Code::NotImplemented),
         (1, method!(Basic basic::Recover), Code::NotImplemented),
         (1, method!(Channel channel::Open), Code::ChannelError),
         (3, method!(Basic basic::Qos), Code::ChannelError),
@@ -429,8 +519,8 @@ fn violations_and_unsupported_features_are_refused() {
         assert_eq!((rig.code(), rig.session.is_drained()), (Some(code), true));
     }
     let mut rig = Rig::new();
-    rig.send(1, method!(Exchange exchange::Declare, exchange: "x".into(), kind: "x-delayed-message".into()));
-    rig.expect(["plugins are not supported"]);
+    rig.send(1, method!(Exchange exchange::Declare, exchange: "x".into(), kind: "x-consistent-hash".into()));
+    rig.expect(["unknown exchange type 'x-consistent-hash'"]);
     (0..2).for_each(|_| rig.send(2, method!(Basic basic::Publish)));
     assert_eq!(rig.code(), Some(Code::UnexpectedFrame));
 }

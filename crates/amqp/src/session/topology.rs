@@ -4,8 +4,8 @@ use amq_protocol::protocol::{AMQPClass, exchange, queue};
 use amq_protocol::types::{FieldTable, ShortString};
 use restante_proto::Name;
 use restante_proto::routing::{
-    Binding, BindingTarget, ExchangeDeclaration, ExchangeKind, GENERATED_QUEUE_PREFIX, QueueDeclaration,
-    REPLY_QUEUE_PREFIX, RESERVED_PREFIX, RoutingChange, RoutingError, Value,
+    Binding, BindingTarget, ExchangeDeclaration, GENERATED_QUEUE_PREFIX, QueueDeclaration, REPLY_QUEUE_PREFIX,
+    RESERVED_PREFIX, RoutingChange, RoutingError,
 };
 
 use super::channel::{Channel, Then};
@@ -14,8 +14,6 @@ use super::errors::{Subject, not_for_clients};
 use super::{Answer, Call, Shared};
 use crate::codec;
 use crate::failure::{Code, Failure};
-
-const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
 
 /// The reply to a method that succeeds.
 #[derive(Debug)]
@@ -60,17 +58,15 @@ fn declare_exchange(shared: &Shared, declare: &exchange::Declare) -> Result<Call
     if passive {
         return exchange_name(&declare.exchange).map(Call::CheckExchange);
     }
-    let kind = ExchangeKind::ALL.into_iter().find(|kind| kind.name() == declare.kind.as_str()).ok_or_else(|| {
-        let advice = "plugins are not supported, so use direct, fanout, topic or headers";
-        Failure::new(Code::PreconditionFailed, format_args!("unknown exchange type '{}': {advice}", declare.kind))
-    })?;
     let name = exchange_name(&declare.exchange)?;
-    let alternate = match codec::arguments(&declare.arguments).remove(ALTERNATE_EXCHANGE) {
-        None => None,
-        Some(Value::Text(alternate)) => Some(alternate),
-        Some(_) => return Err(Subject::exchange(&name).invalid_argument(shared, ALTERNATE_EXCHANGE, "use a string")),
-    };
-    let declaration = ExchangeDeclaration { kind, durable, auto_delete, internal, alternate };
+    let typed = ExchangeDeclaration::of_type(declare.kind.as_str(), &codec::arguments(&declare.arguments));
+    let typed = typed.map_err(|error| match error {
+        RoutingError::InvalidArgument { argument, reason } if argument == "type" => {
+            Failure::new(Code::PreconditionFailed, format_args!("unknown exchange type '{}': {reason}", declare.kind))
+        }
+        error => Subject::exchange(&name).routing_failure(shared, &error),
+    })?;
+    let declaration = ExchangeDeclaration { durable, auto_delete, internal, ..typed };
     Ok(Call::Change(RoutingChange::DeclareExchange { name, declaration }))
 }
 

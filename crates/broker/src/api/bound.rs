@@ -34,6 +34,8 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 const LOCK_WAIT_MIN: Duration = Duration::from_secs(2);
 /// How long it waits while that server is in doubt. The leader ends the connections of a lost server well before.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(30);
+/// For this long after it was opened, a connection [waits](BoundConnection::wait_for_lost_connections) for those of lost servers.
+const RECONNECT_WAIT_MAX: Duration = Duration::from_secs(10);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An open connection of the replicated state, with its pipeline. Dropping it closes the connection.
@@ -45,6 +47,7 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct BoundConnection {
     id: ConnectionId,
     pipeline: Pipeline,
+    opened_at: runtime::Instant,
 }
 
 impl Caller {
@@ -74,7 +77,7 @@ impl Caller {
                 }
             }
             match opened {
-                Some(id) => return Ok(BoundConnection { id, pipeline }),
+                Some(id) => return Ok(BoundConnection { id, pipeline, opened_at: runtime::now() }),
                 None => pipeline.woken().await,
             }
         }
@@ -99,7 +102,10 @@ async fn retry<T, F: Future<Output = Result<T, RequestError>>>(request: impl Fn(
 /// Whether declaring the existing `queue` certainly succeeds, unless it is locked.
 fn is_equivalent(queue: &DeclaredQueueInfo, received: &QueueDeclaration) -> bool {
     match &queue.declaration {
-        Some(first) => first.exclusive == received.exclusive && first.check_equivalent(received).is_ok(),
+        Some(first) => {
+            let received = received.clone().with_default_type(queue.default_type, Some(first));
+            first.exclusive == received.exclusive && first.check_equivalent(&received).is_ok()
+        }
         None => !received.exclusive && !received.auto_delete && received.arguments.is_empty(),
     }
 }
@@ -166,6 +172,18 @@ impl BoundConnection {
     /// Applies a change. Applications repeat their declarations and bindings, some before every send, so one that exists already
     /// is only read. Either way it takes the round trips of one publish, unless the local state is out of date.
     pub async fn change(&self, change: RoutingChange) -> Result<RoutingOutcome, ErrorCode> {
+        // The end of the client's previous connection could delete these, right after they were declared again.
+        if let RoutingChange::DeclareQueue {
+            declaration: QueueDeclaration { auto_delete: true, .. } | QueueDeclaration { exclusive: true, .. },
+            ..
+        }
+        | RoutingChange::DeclareExchange {
+            declaration: restante_proto::routing::ExchangeDeclaration { auto_delete: true, .. },
+            ..
+        } = change
+        {
+            self.wait_for_lost_connections().await;
+        }
         if self.looks_new(&change).await {
             match self.propose(change.clone()).await {
                 // The connection that has the queue may be dead.
@@ -266,6 +284,34 @@ impl BoundConnection {
             runtime::sleep(LOCK_POLL_INTERVAL).await;
         }
         Ok(())
+    }
+
+    /// Waits while an unreachable server still has connections in the replicated state, if this connection is new.
+    ///
+    /// A client that has lost its server connects to another one before the leader has ended its old connection. That one would
+    /// still hold its exclusive consumers, take a share of its messages, and then delete its auto-delete queues and exchanges.
+    /// Only the leader ends connections, so a live one is never evicted.
+    pub async fn wait_for_lost_connections(&self) {
+        let replica = &self.session().node.replica;
+        let has_lost_connections = || {
+            let verdict = replica.verdict();
+            let is_lost = |id: &restante_proto::ReplicaId| {
+                // A failed status link shows a killed server at once, and the verdict also one that has fallen silent.
+                !verdict.reaches(*id) || replica.signals.peers.lock().get(id).is_some_and(|it| it.problem.is_some())
+            };
+            let stored = replica.membership();
+            let others = stored.membership().nodes().filter(|(_, member)| member.name != replica.me.name);
+            let lost = Vec::from_iter(others.filter(|(id, _)| is_lost(id)).map(|(_, member)| &member.name));
+            lost.iter().any(|server| !self.session().state().connections_at(server, None, 1).is_empty())
+        };
+        while runtime::now() < self.opened_at + RECONNECT_WAIT_MAX && has_lost_connections() {
+            runtime::sleep(LOCK_POLL_INTERVAL).await;
+        }
+    }
+
+    /// The `x-consumer-timeout` of a queue in this server's state, in milliseconds.
+    pub fn consumer_timeout_ms(&self, queue: &Name) -> Option<u64> {
+        self.session().state().consumer_timeout_ms(self.session().namespace(), queue)
     }
 
     /// Whether `server` is another server that answers and serves clients.

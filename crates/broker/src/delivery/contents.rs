@@ -229,10 +229,20 @@ pub(crate) fn split_messages(runs: Vec<PendingRun>) -> Vec<(Delivery, Bytes)> {
 }
 
 /// The metadata and the contents of a run as clients see them, if it is loaded. Copy keys are stored for dead-lettering, and
-/// are left out because they include those of `BCC`. A message without a task gets the [`DEFAULT_TASK`] of its queue.
+/// are left out because they include those of `BCC`. A message without a task gets the [`DEFAULT_TASK`] of its queue, and
+/// one that an exchange has delayed gets its `x-delay` negated.
 pub(crate) fn into_contents(mut run: PendingRun) -> Option<(DeliveryRun, Bytes)> {
     let default_task = run.default_task.take();
-    let (mut run, contents) = into_stored_contents(run)?;
+    let was_delayed = run.was_delayed;
+    let (mut run, mut contents) = into_stored_contents(run)?;
+    // A delayed message is a run of its own.
+    if was_delayed
+        && headers::Envelope::of(&contents).exchange.is_some()
+        && let Some(negated) = headers::negate_delay(&contents)
+    {
+        run.first.content_bytes = negated.len() as u32;
+        contents = negated.into();
+    }
     let mut rest = &contents[..];
     if default_task.is_none()
         && !run.sizes().any(|size| rest.split_off(..size as usize).is_some_and(headers::has_copy_keys))
@@ -302,6 +312,7 @@ mod tests {
             deliveries: DeliveryRun { first, rest: vec![1; indexes.len() - 1] },
             content: Content::Stored { run: RUN, range: indexes },
             default_task: None,
+            was_delayed: false,
             wants_receipt: false,
             visible_since: Timestamp(0),
             expires_at: None,

@@ -91,6 +91,10 @@ fn describe_queue(standstill: &Standstill, name: &Name, commands: Commands<'_>) 
             vec![
                 commands.advise("See why its messages wait, and end that", format!("why {queue}")),
                 commands.advise("Or raise its limits", format!("queue set {queue} --max-messages N --max-bytes SIZE")),
+                commands.advise(
+                    "Or, if an AMQP argument or a policy limits it, override that",
+                    format!("queue override {queue} --argument x-max-length=N"),
+                ),
             ],
         ),
         QueueProblem::JobStuck => {

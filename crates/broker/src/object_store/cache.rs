@@ -148,5 +148,6 @@ fn slice(run: &TopicRun, part: Range<usize>) -> PendingRun {
         expires_at: run.expires_at,
         tag: Tag(0),
         default_task: None,
+        was_delayed: false,
     }
 }

@@ -10,6 +10,7 @@ use restante_proto::routing::{
     ExchangeDeclaration, ExchangeInfo, QueueDeclaration, RoutingAnswer, RoutingChange, RoutingOutcome, RoutingQuery,
     headers,
 };
+use restante_proto::routing::{Policy, PolicyEffect, PolicyList, QueueType};
 
 use super::client::Client;
 use super::manage::{PAGE_SIZE, mismatch};
@@ -153,6 +154,54 @@ impl Routing {
     /// Replaces the arguments that override those of a declared queue. Its clients keep declaring what they did before.
     pub async fn override_arguments(&self, queue: &str, overrides: Arguments) -> Result<(), Error> {
         self.change(RoutingChange::OverrideArguments { name: Name::new(queue)?, overrides }).await.map(drop)
+    }
+
+    /// Adds a policy, or replaces the one with its name, and returns whether it is new. Existing queues get it within moments; see
+    /// [`PolicyList::is_applying`]. Needs the role `admin`.
+    ///
+    /// # Errors
+    /// [`RoutingError::InvalidArgument`] for its pattern or its definition, and [`RoutingError::TooMany`] at a limit.
+    pub async fn set_policy(&self, policy: Policy) -> Result<bool, Error> {
+        self.change(RoutingChange::SetPolicy(policy)).await.map(|existed| !existed)
+    }
+
+    /// Deletes a policy, and returns whether it existed. Needs the role `admin`.
+    pub async fn delete_policy(&self, name: &str) -> Result<bool, Error> {
+        self.change(RoutingChange::DeletePolicy(Name::new(name)?)).await
+    }
+
+    /// Sets the type of the durable, shared queues that are declared without `x-queue-type` from now on. Needs the role `admin`.
+    pub async fn set_default_queue_type(&self, queue_type: QueueType) -> Result<(), Error> {
+        self.change(RoutingChange::SetDefaultQueueType(queue_type)).await.map(drop)
+    }
+
+    /// The namespace's policies, and its default queue type.
+    pub async fn policies(&self) -> Result<PolicyList, Error> {
+        match self.ask(RoutingQuery::Policies).await? {
+            RoutingAnswer::Policies(list) => Ok(list),
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    /// What would happen to each queue if the policy `name` were replaced with `policy`, or deleted for `None`. It changes nothing.
+    ///
+    /// # Errors
+    /// Those of [`Self::set_policy`].
+    pub async fn policy_effects(&self, name: &str, policy: Option<&Policy>) -> Result<Vec<PolicyEffect>, Error> {
+        let mut effects: Vec<PolicyEffect> = Vec::new();
+        loop {
+            let query = RoutingQuery::PolicyEffects {
+                name: Name::new(name)?,
+                policy: policy.cloned().map(Box::new),
+                after: effects.last().map(|it| it.queue.clone()),
+                limit: PAGE_SIZE,
+            };
+            match self.ask(query).await? {
+                RoutingAnswer::PolicyEffects(page, true) => effects.extend(page),
+                RoutingAnswer::PolicyEffects(page, false) => return Ok([effects, page].concat()),
+                other => return Err(mismatch(&other)),
+            }
+        }
     }
 
     /// Describes a queue as AMQP clients see it, if it exists.

@@ -78,6 +78,16 @@ impl From<CredentialError> for AuthError {
 /// The parameters `ticket` and `namespace` are removed from the URI, so that no handler or error text sees them. While
 /// authentication is off, credentials are ignored.
 pub(crate) async fn authenticate(head: &mut Parts, is_stream: bool) -> Result<Caller, AuthError> {
+    let presented = present(head, is_stream)?;
+    let context = Context::of(head);
+    let caller = context.broker.authenticate(presented).await.map_err(AuthError::Broker)?;
+    context.link.admit(&caller).map_err(AuthError::Broker)?;
+    head.extensions.insert(caller.clone());
+    Ok(caller)
+}
+
+/// Reads the credentials and the namespace of a request, and removes their parameters from its URI.
+pub(crate) fn present(head: &mut Parts, is_stream: bool) -> Result<Presented, CredentialError> {
     let AuthQuery { ticket, namespace, rest } = parse_auth_query(head.uri.query().unwrap_or_default())?;
     if let Some(rest) = rest {
         head.uri = with_query(&head.uri, &rest);
@@ -89,12 +99,7 @@ pub(crate) async fn authenticate(head: &mut Parts, is_stream: bool) -> Result<Ca
     let base_path = context.used_base_path();
     let offer = Offer { ticket, is_stream, is_secure, base_path, has_certificate: certificate.is_some() };
     let (credentials, token_use) = if context.authenticates() { offer.select(head)? } else { (None, TokenUse::Api) };
-    let presented =
-        Presented { credentials, token_use, certificate, namespace, ..Presented::nothing(context.remote()) };
-    let caller = context.broker.authenticate(presented).await.map_err(AuthError::Broker)?;
-    context.link.admit(&caller).map_err(AuthError::Broker)?;
-    head.extensions.insert(caller.clone());
-    Ok(caller)
+    Ok(Presented { credentials, token_use, certificate, namespace, ..Presented::nothing(context.remote()) })
 }
 
 /// The token in a request's only `Authorization` header, if it has one.

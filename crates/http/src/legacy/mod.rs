@@ -11,7 +11,6 @@ mod response;
 
 use axum::Router;
 use axum::extract::{MatchedPath, Request};
-use axum::http::Uri;
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::{get, post};
@@ -33,16 +32,8 @@ pub(crate) fn router() -> Router {
         .route("/inbox/{name}", get(inbox::peek))
         .route("/inbox/{name}/ack", post(inbox::ack))
         .method_not_allowed_fallback(async || LegacyResponse::method_not_allowed())
-        .fallback(not_found)
+        .fallback(async || LegacyResponse::not_found("Not found", "no such path"))
         .layer(middleware::from_fn(admit))
-}
-
-async fn not_found(uri: Uri) -> LegacyResponse {
-    let detail = match uri.path().starts_with("/api/") {
-        true => "this is Restante, which does not have RabbitMQ's management API; use /v1, /metrics or the CLI",
-        false => "no such path",
-    };
-    LegacyResponse::not_found("Not found", detail)
 }
 
 /// Enforces the connection limit, rejects every cross-origin request, and authenticates the others.

@@ -25,6 +25,7 @@ pub mod json {
     pub use super::model::access::{CreatedToken, Namespaces, PermissionCheck, Roles, Token, Tokens, Users};
     pub use super::model::cluster::Cluster;
     pub use super::model::dry_run::{DryRun, DryRunRoute};
+    pub(crate) use super::model::routing::{parse_arguments, show_arguments};
     pub use super::model::usage::{Account, DeletedObjects, NamespaceStatus, StoredObject};
     pub use super::model::{
         AmqpConnection, AmqpConnections, AmqpQueue, Binding, Bindings, Change, ChangedJobs, Client, Clients,

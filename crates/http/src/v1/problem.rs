@@ -256,6 +256,11 @@ impl Problem {
     pub fn is_transient(&self) -> bool {
         matches!(self.status, 429 | 503)
     }
+
+    /// The parts that another API's error format has too.
+    pub fn into_status_and_detail(self) -> (StatusCode, String) {
+        (self.title, self.detail.into())
+    }
 }
 
 impl From<ErrorCode> for Problem {

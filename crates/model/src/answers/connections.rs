@@ -1,5 +1,6 @@
 //! Connections, and queues as their clients see them.
 
+use restante_proto::routing::layers::changed_by_settings;
 use restante_proto::routing::{ConnectionId, ConnectionInfo, DeclaredQueueInfo};
 use restante_proto::security::auth::Actor;
 use restante_proto::security::ownership::SharedObject;
@@ -21,6 +22,13 @@ impl Model {
                 .map(|(to, n)| (to.name.clone(), n))
                 .collect(),
             route_owners: self.owners_of(namespace, &SharedObject::DeadLetterExchange(of.name.clone())),
+            policy: of.queue.policy.clone(),
+            has_quorum_defaults: declared.as_ref().is_some_and(|it| it.rules.has_quorum_defaults),
+            default_type: self.namespaces.get(&namespace).map(|it| it.default_queue_type).unwrap_or_default(),
+            changed_settings: declared
+                .as_ref()
+                .map(|it| changed_by_settings(&it.rules, &of.queue.settings))
+                .unwrap_or_default(),
             is_expiring: consumers == 0 && declared.as_ref().is_some_and(|it| it.rules.expires_ms.is_some()),
             overrides: declared.clone().unwrap_or_default().overrides,
             declaration: declared.map(|it| it.declaration),

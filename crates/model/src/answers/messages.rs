@@ -83,6 +83,7 @@ impl Model {
         let mut listed = Vec::from_iter(self.scheduled.values().filter(|it| {
             it.namespace == actor.namespace
                 && !it.is_waiting
+                && it.exchange.is_none()
                 && to.is_none_or(|to| *to == it.to)
                 && start.is_none_or(|(group, id)| position(it) >= (group.min(PUBLISHES), id))
                 && it

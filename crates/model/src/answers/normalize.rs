@@ -58,7 +58,7 @@ impl Normalizer {
                     wait.steps = Vec::from_iter(wait.steps.first().map(|it| Step::new(it.cause, it.queue.clone())));
                     wait.advice.clear();
                 }
-                explanation.waits.sort_by_key(|wait| wait.steps.first().map(|first| first.cause));
+                explanation.waits.sort_by_key(|wait| (wait.steps.first().map(|first| first.cause), wait.messages));
             }
             Answer::Workers { consumers, pollers } => {
                 consumers.items.iter_mut().for_each(|(_, consumer)| self.age(&mut consumer.stalled_ms));

@@ -1,5 +1,10 @@
 //! Queries about exchanges and bindings.
 
+use crate::rules::applicable;
+use crate::{Destination, Role};
+use restante_proto::routing::layers::arguments_of_settings;
+use restante_proto::routing::policy::Backlog;
+use restante_proto::routing::{AppliedPolicy, Policy, PolicyEffect, PolicyList, PolicySubject};
 use std::collections::BTreeSet;
 
 use restante_proto::limits::QUERY_RESULTS_MAX;
@@ -43,11 +48,56 @@ impl Model {
                 RoutingAnswer::Bindings(page.items, page.more)
             }
             RoutingQuery::Queue(name) => RoutingAnswer::Queue(self.declared_queue_info(actor, name)),
+            RoutingQuery::Policies => {
+                RoutingAnswer::Policies(self.namespaces.get(&namespace).map_or_else(PolicyList::default, |it| {
+                    PolicyList {
+                        policies: it.policies.clone(),
+                        default_queue_type: it.default_queue_type,
+                        is_applying: it.policies_applied_up_to.is_some(),
+                    }
+                }))
+            }
+            RoutingQuery::PolicyEffects { name, policy, after, limit } => {
+                let policies = self.policies_with(namespace, name, policy.as_deref().cloned())?;
+                let queues = self.all(namespace, Role::Queue).filter(|it| Some(&it.name) > after.as_ref());
+                let mut effects = Vec::from_iter(queues.filter_map(|it| self.policy_effect(it, &policies)));
+                effects.sort_by(|a, b| a.queue.cmp(&b.queue));
+                let page = page(effects, *limit, QUERY_RESULTS_MAX);
+                RoutingAnswer::PolicyEffects(page.items, page.more)
+            }
             RoutingQuery::Connections { after, limit } => {
                 let page = page(self.list_connections(actor, *after), *limit, QUERY_RESULTS_MAX);
                 RoutingAnswer::Connections(page.items, page.more)
             }
         })
+    }
+
+    fn policy_effect(&self, of: &Destination, policies: &[Policy]) -> Option<PolicyEffect> {
+        let (policy, changes) = of.policy_under(policies);
+        let mut settings = of.queue.settings.clone();
+        changes.into_iter().for_each(|change| settings.set(change).expect("a policy has valid settings"));
+        let arguments = match &of.queue.amqp {
+            Some(declared) => [of.queue.policy.as_ref(), policy.as_ref()].map(|it| declared.layers(it).arguments()),
+            None => [&of.queue.settings, &settings].map(arguments_of_settings),
+        };
+        let backlog = Backlog {
+            ready: of.ready().len() as u64,
+            messages: of.messages.size() as u64,
+            bytes: of
+                .messages
+                .values()
+                .map(|it| it.message.cost() - restante_proto::limits::MESSAGE_OVERHEAD_BYTES)
+                .sum(),
+            age_ms: of.messages.values().next().map_or(0, |it| self.now.elapsed.0.saturating_sub(it.entered_at.0)),
+            has_consumer: !self.subscribed(of.id).is_empty(),
+        };
+        let used = self.used(of.id);
+        let backlog = if of.queue.amqp.is_some() {
+            backlog
+        } else {
+            Backlog { ready: used.messages, bytes: used.bytes, ..backlog }
+        };
+        PolicyEffect::of(&of.name, policy.as_ref(), arguments, backlog)
     }
 
     fn exchange_info(&self, namespace: NamespaceId, name: &Name) -> Option<ExchangeInfo> {
@@ -63,6 +113,10 @@ impl Model {
             .len() as u64,
             published,
             unroutable,
+            policy: applicable(self.policies_of(namespace), name, PolicySubject::Exchange).map(AppliedPolicy::from),
+            delayed: self
+                .stored_exchange(namespace, name)
+                .map_or(0, |(id, _)| self.scheduled.values().filter(|it| it.exchange == Some(id)).count() as u64),
         })
     }
 

@@ -126,6 +126,8 @@ fn work_reports(effects: &[String], name: &str) -> Vec<WorkReport> {
 /// The job that an event ends.
 fn ended_job(event: &Event) -> Option<MessageId> {
     match event {
+        // It returns at the back of its queue.
+        Event::Removed { cause: Removal::Nacked, .. } => None,
         Event::Removed { place: Place { address: Address::Queue(_), .. }, stored, .. }
         | Event::Unscheduled { delayed: Delayed { to: Address::Queue(_), stored, .. }, .. } => Some(stored.message.id),
         Event::LeaseCancelled { message, .. } | Event::LeaseStopped { message, stop: Stop::Cancel, .. } => {

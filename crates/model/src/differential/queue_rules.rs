@@ -7,6 +7,7 @@ use restante_proto::request::command::{Command, encode_content};
 use restante_proto::request::run::SendGroup;
 use restante_proto::routing::headers::PRIORITY;
 use restante_proto::routing::{Arguments, QueueDeclaration, RoutingChange, Value};
+use restante_proto::routing::{Policy, PolicyScope, QueueType};
 
 use super::commands::encode;
 use super::draw::Draw;
@@ -49,10 +50,50 @@ impl Draw<'_> {
             Err(_) => {
                 arguments.extend(self.dice.maybe(|| ("x-max-priority".to_owned(), Value::Integer(5))));
                 arguments.extend(self.dice.rarely(|| ("x-expires".to_owned(), Value::Integer(60))));
-                let declaration = QueueDeclaration { arguments, ..QueueDeclaration::default() };
+                let durable = self.flag();
+                let quorum = || ("x-queue-type".to_owned(), Value::Text("quorum".to_owned()));
+                arguments.extend(self.dice.maybe(quorum).filter(|_| durable));
+                arguments.extend(self.dice.rarely(|| ("x-single-active-consumer".to_owned(), Value::Bool(true))));
+                let declaration = QueueDeclaration { durable, arguments, ..QueueDeclaration::default() };
                 RoutingChange::DeclareQueue { name, declaration }
             }
         })
+    }
+
+    pub(super) fn policy(&self) -> Policy {
+        let dice = self.dice;
+        let keys = self.message_rules().into_iter().map(|(name, value)| (name["x-".len()..].to_owned(), value));
+        let mut definition = Arguments::from_iter(keys.filter(|_| !dice.one_in(3)));
+        definition.extend(dice.maybe(|| ("alternate-exchange".to_owned(), Value::Text(self.exchange().to_string()))));
+        definition.extend(dice.rarely(|| ("expires".to_owned(), Value::Integer(60))));
+        Policy {
+            name: dice.name(&["p1", "p2"]),
+            pattern: dice.pick(&["", "^q", "1$", "^(?!q1)", "jobs|x2", "^x", "("]).to_owned(),
+            scope: if self.flag() { PolicyScope::All } else { dice.pick(&PolicyScope::ALL) },
+            priority: dice.pick(&[0, 0, 1]),
+            definition,
+            covers_undeclared: dice.one_in(3),
+        }
+    }
+
+    pub(super) fn policy_change(&self) -> Option<RoutingChange> {
+        let change = match self.dice.below(6) {
+            0 => RoutingChange::SetDefaultQueueType(self.dice.pick(&[QueueType::Classic, QueueType::Quorum])),
+            1 | 2 => RoutingChange::DeletePolicy(self.policy().name),
+            _ => RoutingChange::SetPolicy(self.policy()),
+        };
+        (!self.model.follows_release_0_3()).then_some(change)
+    }
+
+    /// Gives back all leases of a consumer whose queue has the default delivery limit, so that some messages reach it.
+    pub(super) fn requeue_leases(&self) -> Option<Bytes> {
+        let has_limit = |id| self.model.destinations.get(id).is_some_and(Destination::has_default_limit);
+        let holders = self.model.consumers.iter().filter(|(_, it)| !it.leases.is_empty() && has_limit(&it.queue.id));
+        let (&consumer, holder) = self.dice.choose(holders)?;
+        let tags = Tags { first: restante_proto::Tag(1), last: holder.last_tag };
+        let settlements = vec![(tags, Settlement::Nack(Nack::Release))];
+        let request_id = self.request_id();
+        encode(Command::Settle { request_id, consumer, started: tags.last, settlements, prefetch: None }, &[])
     }
 
     /// A run of messages with priorities and different sizes.

@@ -30,6 +30,8 @@ pub(super) const KINDS: &[(usize, DrawCommand)] = &[
     (7, |draw| draw.set_message_rules()),
     (12, |draw| draw.send_ranked()),
     (4, |draw| draw.reject_leases()),
+    (6, |draw| draw.requeue_leases()),
+    (3, |draw| draw.change_routing(draw.policy_change()?)),
     (6, |draw| draw.operate(draw.incident_operation()?)),
     (4, |draw| draw.change_routing(draw.exchange_change())),
     (7, |draw| draw.change_routing(RoutingChange::Bind(draw.binding()))),
@@ -141,6 +143,7 @@ impl Draw<'_> {
             auto_delete: self.dice.one_in(3),
             internal: self.dice.one_in(8),
             alternate: self.dice.one_in(3).then(|| self.exchange_or_default()),
+            is_delayed: !self.model.follows_release_0_3() && self.dice.one_in(3),
         }
     }
 
@@ -194,6 +197,7 @@ impl Draw<'_> {
             (headers::COPY_KEY, dice.one_in(8).then(|| self.routing_key())),
             (headers::PRIORITY, dice.maybe(|| dice.pick(&[0, 1, 2, 200]).to_string())),
             (headers::TYPES, dice.rarely(|| "I".to_owned())),
+            (headers::DELAY, dice.one_in(3).then(|| dice.pick(&["5", "30.5", "200", "-5"]).to_owned())),
             ("h", dice.maybe(|| dice.pick(&["1", "1", "2"]).to_owned())),
             (dice.pick(&["i", "x-h"]), dice.maybe(|| "1".to_owned())),
         ];
@@ -252,7 +256,18 @@ impl Draw<'_> {
     pub(super) fn routing_query(&self) -> RoutingQuery {
         let dice = self.dice;
         let limit = self.limit();
-        match dice.below(8) {
+        match dice.below(if self.model.follows_release_0_3() { 8 } else { 10 }) {
+            8 => RoutingQuery::Policies,
+            9 => {
+                let policy = self.policy();
+                let after = dice.rarely(|| self.routed_queue());
+                RoutingQuery::PolicyEffects {
+                    name: policy.name.clone(),
+                    policy: dice.maybe(|| Box::new(policy.clone())),
+                    after,
+                    limit,
+                }
+            }
             0 => RoutingQuery::Exchange(self.exchange()),
             1 => RoutingQuery::Exchanges { after: dice.maybe(|| self.exchange()), limit },
             2 => RoutingQuery::IsBound(self.existing_binding()),

@@ -70,11 +70,13 @@ impl Model {
             self.expire_leases();
         }
         self.delete_unused_queues();
+        self.apply_policies();
         self.update_dependents();
         self.review();
         self.remove_orphans();
         self.close_empty_accounts();
         self.wake_for_letters();
+        self.defer_created_queues();
         steps.push(self.step(Cause::EndOfEntry));
         steps.retain(|step| !step.events.is_empty() || !matches!(step.cause, Cause::Timers | Cause::EndOfEntry));
         self.check_progress();

@@ -13,3 +13,5 @@ mod sending;
 mod timers;
 mod validation;
 mod work;
+
+pub(crate) use self::amqp::policies::applicable;

@@ -34,7 +34,7 @@ impl Model {
         let sessions = sessions.filter(|due| self.paused_at.is_none_or(|stamp| *due <= stamp.elapsed));
         let requests = self.requests.values().map(|(at, _)| later(*at, limits::REQUEST_WINDOW_MS));
         let keys = self.keys.values().map(|(at, _)| later(*at, self.quotas.idempotency_window_ms));
-        let unfinished = self.has_unfinished_work().then_some(self.now.elapsed);
+        let unfinished = (self.has_unfinished_work() || self.is_applying_policies()).then_some(self.now.elapsed);
         producers
             .chain(queues)
             .chain(sessions)

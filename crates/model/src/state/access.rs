@@ -35,6 +35,12 @@ pub struct Namespace {
     pub topic_owners: Table<Name, Owner>,
     /// Who last changed the last value of each topic.
     pub last_value_owners: Table<Name, Owner>,
+    /// Its policies, by precedence.
+    pub policies: Vec<restante_proto::routing::Policy>,
+    /// The type of a durable, shared queue that is declared without one.
+    pub default_queue_type: restante_proto::routing::QueueType,
+    /// Set while its queues get a change of the policies, with the last queue that has got it.
+    pub policies_applied_up_to: Option<Option<Name>>,
 }
 
 impl Namespace {
@@ -58,6 +64,9 @@ impl Namespace {
             last_values,
             topic_owners,
             last_value_owners,
+            policies: Vec::new(),
+            default_queue_type: Default::default(),
+            policies_applied_up_to: None,
         }
     }
 }

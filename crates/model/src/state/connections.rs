@@ -1,5 +1,6 @@
 //! AMQP connections, and the queues that they declare.
 
+use restante_proto::routing::{AppliedPolicy, ArgumentLayers};
 use restante_proto::routing::{Arguments, ConnectionId, ConnectionLabel, QueueDeclaration, QueueRules, arguments};
 use restante_proto::{Name, Time, Timestamp};
 
@@ -29,6 +30,12 @@ pub struct Declared {
 }
 
 impl Declared {
+    /// The sources of its arguments, if `policy` applies to it.
+    pub(crate) fn layers<'a>(&'a self, policy: Option<&'a AppliedPolicy>) -> ArgumentLayers<'a> {
+        let has_quorum_defaults = self.rules.has_quorum_defaults;
+        ArgumentLayers { declaration: &self.declaration, overrides: &self.overrides, policy, has_quorum_defaults }
+    }
+
     /// What its arguments count against storage quotas.
     pub(crate) fn argument_bytes(&self) -> u64 {
         (arguments::bytes(&self.declaration.arguments) + arguments::bytes(&self.overrides)) as u64

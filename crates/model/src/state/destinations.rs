@@ -135,6 +135,10 @@ pub struct Queue {
     pub claims: Vec<(QueueSetting, Id)>,
     /// For each priority, the group whose turn was last.
     pub last_group: BTreeMap<u8, u64>,
+    /// The leases since an older, normal message last had its turn, if it has two priorities.
+    pub leases_in_round: u64,
+    /// The policy that was last applied to it.
+    pub policy: Option<restante_proto::routing::AppliedPolicy>,
     /// Since when its ready suspects have found no idle consumer.
     pub suspects_since: Time,
     /// Whether a suspect was isolated since the last other message was leased.
@@ -316,9 +320,50 @@ impl Destination {
     /// The messages of a queue that can be leased, in the order in which they are. The suspects come first. The others
     /// go by priority, and within one the groups take turns, each with its oldest message.
     pub fn ready(&self) -> Vec<Offset> {
-        let mut others = [self.declined().concat(), self.ordinary()].concat();
-        others.sort_by_key(|offset| Reverse(self.messages[offset].message.priority));
-        [self.suspects(), others].concat()
+        let mut declined = self.declined().concat();
+        declined.sort_by_key(|offset| Reverse(self.messages[offset].message.priority));
+        let mut declined = declined.into_iter().peekable();
+        let ordinary = self.ordinary();
+        let mut ready = self.suspects();
+        for (position, offset) in ordinary.iter().enumerate() {
+            while let Some(first) = declined
+                .next_if(|it| self.messages[it].message.priority >= self.highest_priority(&ordinary[position..]))
+            {
+                ready.push(first);
+            }
+            ready.push(*offset);
+        }
+        ready.into_iter().chain(declined).collect()
+    }
+
+    /// The highest priority with which any of these messages is leased, or 0.
+    pub fn highest_priority(&self, offsets: &[Offset]) -> u8 {
+        offsets.iter().map(|offset| self.messages[offset].lease_priority()).max().unwrap_or(0)
+    }
+
+    /// Whether a high priority gets only two of every three leases while an older message waits.
+    pub fn has_two_priorities(&self) -> bool {
+        self.queue.amqp.as_ref().is_some_and(|it| it.rules.has_two_priorities())
+    }
+
+    /// Whether its limit on attempts is the default of a quorum queue.
+    pub fn has_default_limit(&self) -> bool {
+        self.queue.amqp.as_ref().is_some_and(|it| it.rules.has_default_limit)
+            && self.retry().max_attempts == Some(restante_proto::limits::DELIVERY_LIMIT_DEFAULT + 1)
+    }
+
+    /// Reorders messages that are sorted by priority, so that every third lease goes to the older of the first high and the first
+    /// normal one.
+    fn interleave(&self, sorted: Vec<Offset>) -> Vec<Offset> {
+        use restante_proto::limits::{HIGH_PRIORITY_WEIGHT, PRIORITY_MAX};
+        let (mut high, mut normal): (std::collections::VecDeque<_>, std::collections::VecDeque<_>) =
+            sorted.into_iter().partition(|offset| self.messages[offset].lease_priority() == PRIORITY_MAX);
+        let turns = (self.queue.leases_in_round..).map_while(|lease| {
+            let is_normal_turn = lease % (HIGH_PRIORITY_WEIGHT + 1) == HIGH_PRIORITY_WEIGHT;
+            let yields = high.front().is_none_or(|high| is_normal_turn && normal.front().is_some_and(|it| it < high));
+            if yields { normal.pop_front() } else { high.pop_front() }
+        });
+        turns.collect()
     }
 
     /// Whether an earlier message has the key of the one at `offset`.
@@ -343,19 +388,21 @@ impl Destination {
         let mut keys = BTreeSet::new();
         let mut rounds = BTreeMap::new();
         let mut others = Vec::new();
-        for (offset, stored @ Stored { message, group, .. }) in self.messages.iter() {
+        for (offset, stored @ Stored { group, .. }) in self.messages.iter() {
             let is_first_of_key = stored.key.as_ref().is_none_or(|key| keys.insert(key));
             if is_first_of_key && stored.is_eligible() && !stored.history.is_suspect && stored.declined_by().is_none() {
-                let round: &mut u64 = rounds.entry((message.priority, group)).or_default();
-                let has_had_turn = group <= self.queue.last_group.get(&message.priority).unwrap_or(&0);
+                let priority = stored.lease_priority();
+                let round: &mut u64 = rounds.entry((priority, group)).or_default();
+                let has_had_turn = group <= self.queue.last_group.get(&priority).unwrap_or(&0);
                 // Groups take no turns in a queue with AMQP priorities.
                 let turn = stored.rank.is_none().then_some((*round, has_had_turn, group));
-                others.push((Reverse((message.priority, stored.rank)), turn, *offset));
+                others.push((Reverse((priority, stored.rank)), turn, *offset));
                 *round += 1;
             }
         }
         others.sort();
-        others.into_iter().map(|(.., offset)| offset).collect()
+        let sorted = others.into_iter().map(|(.., offset)| offset).collect();
+        if self.has_two_priorities() { self.interleave(sorted) } else { sorted }
     }
 
     /// Whether ordinary messages are ready, and go before the next suspect.

@@ -62,6 +62,13 @@ pub struct JobOrigin {
 }
 
 impl Message {
+    /// Its content as consumers see it: `x-delay` is negated once an exchange has delayed it.
+    pub fn shown_content(&self) -> Bytes {
+        use restante_proto::routing::headers::{Envelope, negate_delay};
+        let was_delayed = self.due > self.timestamp && Envelope::of(&self.content).exchange.is_some();
+        negate_delay(&self.content).filter(|_| was_delayed).map_or_else(|| self.content.clone(), Bytes::from)
+    }
+
     /// The task in its headers.
     pub fn task(&self) -> Option<Name> {
         Name::new(task_and_payload(&self.content).0?).ok()
@@ -136,6 +143,8 @@ pub struct Stored {
     pub slot: Slot,
     /// Its AMQP priority, if its queue has those.
     pub rank: Option<u8>,
+    /// Whether it has a high AMQP priority in a queue with two priorities.
+    pub is_high: bool,
     /// The size of its payload, if its queue had a length limit in bytes when it arrived.
     pub length_bytes: u64,
 }
@@ -187,6 +196,11 @@ pub enum Status {
 }
 
 impl Stored {
+    /// The priority with which it is leased as an ordinary message.
+    pub fn lease_priority(&self) -> u8 {
+        if self.is_high { restante_proto::limits::PRIORITY_MAX } else { self.message.priority }
+    }
+
     /// The builds that are not given it, if there are any.
     pub fn declined_by(&self) -> Option<&BTreeSet<u64>> {
         self.declined.as_ref().map(|(_, builds)| builds).filter(|builds| !builds.is_empty())
@@ -224,6 +238,7 @@ impl Stored {
             lacks_dependencies: false,
             slot: Slot::Unused,
             rank: None,
+            is_high: false,
             length_bytes: 0,
         }
     }
@@ -317,6 +332,8 @@ pub struct Delayed {
     /// The failed attempts of a job that was redriven from a dead-letter queue, or `None` for any other message. They
     /// are shown again once the job is back in its queue.
     pub redriven: Option<Vec<Attempt>>,
+    /// The exchange that holds it, and routes it when it is due. [`Self::to`] then has no meaning.
+    pub exchange: Option<Id>,
 }
 
 impl Delayed {

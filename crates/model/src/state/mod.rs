@@ -154,6 +154,10 @@ pub(crate) struct CurrentEntry {
     pub is_resuming: bool,
     /// Whether a connection has ended, so that leases are checked again at its end.
     pub has_ended_connection: bool,
+    /// The queues that it has created.
+    pub created_queues: Vec<Id>,
+    /// The steps that it has taken to match names against the patterns of policies.
+    pub matching_steps: u64,
     /// The receipts that are issued once the current change is complete.
     pub due_receipts: Vec<Tracked>,
     /// Number of destinations that were created on demand.

@@ -149,6 +149,8 @@ pub(crate) struct Cancellation {
     /// The log of an inbox or a queue.
     pub log: Option<u64>,
     pub ids: RangeInclusive<MessageId>,
+    /// The exchange that holds the messages. `to` then has no meaning.
+    pub exchange: Option<restante_proto::Id>,
 }
 
 /// The work of the entry that is being applied.

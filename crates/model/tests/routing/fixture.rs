@@ -72,9 +72,13 @@ impl Log {
     /// Like [`Self::new`], after an upgrade to release 0.4.
     pub fn upgraded() -> Self {
         let mut log = Self::new();
-        log.apply(&Command::DeclareFeatureLevel { supported: FeatureLevel::V0_4 }, &[]);
-        log.apply(&Command::RaiseFeatureLevel { level: FeatureLevel::V0_4 }, &[]);
+        log.upgrade();
         log
+    }
+
+    pub fn upgrade(&mut self) {
+        self.apply(&Command::DeclareFeatureLevel { supported: FeatureLevel::V0_4 }, &[]);
+        self.apply(&Command::RaiseFeatureLevel { level: FeatureLevel::V0_4 }, &[]);
     }
 
     pub fn with_budget(rows: u64) -> Self {

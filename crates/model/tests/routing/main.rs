@@ -6,6 +6,7 @@ mod dry_runs;
 mod endings;
 mod exchanges;
 mod fixture;
+mod policies;
 mod queue_rules;
 mod routes;
 

@@ -1,7 +1,7 @@
 //! Dead letters, TTLs, length limits and priorities of declared queues.
 
 use restante_model::Event;
-use restante_proto::limits::{DEAD_LETTER_RETRY_MS, DEATHS_MAX, RUN_BYTES_MAX};
+use restante_proto::limits::{DEAD_LETTER_RETRY_MS, DEATHS_MAX, DELIVERY_LIMIT_DEFAULT, RUN_BYTES_MAX};
 use restante_proto::messaging::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::queue::{History, Nack, QueueSetting, Settlement, Tags};
@@ -331,4 +331,48 @@ fn routing_continues_in_later_entries() {
     log.restart();
     log.wait(0);
     assert_eq!(log.payloads("out").concat(), "01234");
+}
+
+fn quorum() -> (&'static str, Value) {
+    ("x-queue-type", text("quorum"))
+}
+
+#[test]
+fn default_delivery_limit_dead_letters_or_else_moves_a_message_to_the_back() {
+    let (mut log, connection) = start(Log::upgraded());
+    log.declare_queue("plain", &[quorum()]);
+    chain(&mut log, "routed", "out", &[quorum()]);
+    chain(&mut log, "unroutable", "missing", &[quorum()]);
+    for (queue, left) in [("plain", &["good", "bad"][..]), ("routed", &["good"]), ("unroutable", &["good", "bad"])] {
+        put(&mut log, connection, queue, "bad");
+        put(&mut log, connection, queue, "good");
+        for _ in 0..=DELIVERY_LIMIT_DEFAULT {
+            assert_eq!(take(&mut log, connection, queue, Settlement::Nack(Nack::Release)), 1);
+        }
+        log.wait(0);
+        log.restart();
+        assert_eq!(log.payloads(queue), left);
+    }
+    assert_eq!(log.payloads("out"), ["bad"]);
+}
+
+#[test]
+fn quorum_queue_of_release_0_3_gets_no_default_limit() {
+    let (mut log, connection) = start(Log::new());
+    log.declare_queue("old", &[quorum()]);
+    log.upgrade();
+    log.declare_queue("old", &[quorum()]);
+    assert_eq!(log.queue("old").queue.settings.retry.max_attempts, None);
+    put(&mut log, connection, "old", "job");
+    assert_eq!(log.payloads("old"), ["job"]);
+}
+
+#[test]
+fn high_priority_gets_two_of_three_deliveries_in_a_quorum_queue() {
+    let (mut log, connection) = start(Log::upgraded());
+    log.declare_queue("jobs", &[quorum()]);
+    for priority in ["0", "4", "5", "9", "5", "255"] {
+        log.send(connection, Target::Queue("jobs"), SendOptions::default(), &[(PRIORITY, priority)], "").unwrap();
+    }
+    assert_eq!([(); 6].map(|()| take(&mut log, connection, "jobs", Settlement::Ack)), [3, 4, 1, 5, 6, 2]);
 }

@@ -564,6 +564,36 @@ pub const ARGUMENTS_MAX: usize = 64;
 pub const ARGUMENT_TABLE_BYTES_MAX: usize = 4 << 10;
 /// Maximum `x-message-ttl` and `x-expires`, in milliseconds: ten years, as in RabbitMQ.
 pub const ARGUMENT_MS_MAX: u64 = 315_360_000_000;
+
+/// How often a quorum queue's message may be given back unless an argument or a policy says otherwise, as in RabbitMQ 4.
+pub const DELIVERY_LIMIT_DEFAULT: u32 = 20;
+
+/// The lowest AMQP priority that a quorum queue treats as high, as in RabbitMQ 4.2.
+pub const HIGH_PRIORITY_MIN: u8 = 5;
+
+/// A quorum queue leases this many messages with a high priority for each older one without.
+pub const HIGH_PRIORITY_WEIGHT: u64 = 2;
+
+/// Maximum number of policies in a namespace.
+pub const POLICIES_MAX: usize = 1024;
+
+/// Maximum size of a policy's definition, in bytes.
+pub const POLICY_BYTES_MAX: usize = 2048;
+
+/// Maximum [size](crate::routing::Policy::pattern_size) of one policy's pattern.
+pub const PATTERN_SIZE_MAX: u64 = 4096;
+
+/// Maximum sum of the sizes of a namespace's patterns. It bounds the work of finding the policy for one name.
+pub const PATTERNS_SIZE_MAX: u64 = 16_384;
+
+/// A log entry looks up no further policies after this many steps of matching, counted for the worst case.
+pub const MATCHING_STEPS_PER_ENTRY_MAX: u64 = 1 << 22;
+
+/// This many of those steps count as one unit of the work of a query or a route.
+pub const MATCHING_STEPS_PER_UNIT: u64 = 64;
+
+/// Maximum number of queues to which one log entry applies changed policies.
+pub const POLICY_QUEUES_PER_ENTRY_MAX: usize = 256;
 /// Maximum number of entries in a message's `x-death`.
 pub const DEATHS_MAX: usize = 64;
 

@@ -74,6 +74,8 @@ impl Release {
             ("Operation", "PauseJobs" | "MuteProblem" | "DisconnectConsumer") => Self::V0_4,
             ("Query" | "Answer", "Why" | "Workers") => Self::V0_4,
             ("RoutingQuery" | "RoutingAnswer", "DryRun") => Self::V0_4,
+            ("RoutingQuery" | "RoutingAnswer", "Policies" | "PolicyEffects") | ("DelayedTo", "Exchange") => Self::V0_4,
+            ("RoutingChange", "SetPolicy" | "DeletePolicy" | "SetDefaultQueueType") => Self::V0_4,
             _ => Self::V0_2,
         }
     }

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ExchangeDeclaration, QueueDeclaration, RoutingError};
+use super::{ExchangeDeclaration, QueueDeclaration, QueueType, RoutingError};
 use crate::limits;
 use crate::types::Name;
 
@@ -71,7 +71,11 @@ pub const DEAD_LETTER_EXCHANGE: &str = "x-dead-letter-exchange";
 pub const DEAD_LETTER_ROUTING_KEY: &str = "x-dead-letter-routing-key";
 /// The argument that names [`ExchangeDeclaration::alternate`].
 pub const ALTERNATE_EXCHANGE: &str = "alternate-exchange";
-const QUEUE_TYPE: &str = "x-queue-type";
+/// The argument that names a queue's [`QueueType`].
+pub const QUEUE_TYPE: &str = "x-queue-type";
+
+/// The argument that limits how often a queue's message may be given back.
+pub const DELIVERY_LIMIT: &str = "x-delivery-limit";
 
 /// The arguments that two declarations of a queue must agree on, apart from its type.
 const COMPARED: [&str; 13] = [
@@ -87,7 +91,7 @@ const COMPARED: [&str; 13] = [
     "x-queue-mode",
     "x-queue-version",
     "x-single-active-consumer",
-    "x-delivery-limit",
+    DELIVERY_LIMIT,
 ];
 
 /// What a queue does at its length limit: `x-overflow`.
@@ -127,9 +131,29 @@ pub struct QueueRules {
     pub single_active_consumer: bool,
     /// Whether `x-queue-type` is `quorum`. Every queue is replicated either way.
     pub is_quorum: bool,
+    /// Whether it was declared as a quorum queue at feature level 4 or later. As in RabbitMQ 4.2, it then has two levels of priority,
+    /// a default delivery limit, and a single active consumer that follows consumer priorities.
+    #[serde(default, with = "crate::release::v0_4")]
+    pub has_quorum_defaults: bool,
+    /// Whether [`Self::delivery_limit`] is the default. That limit discards no message, and does not count the failures of servers.
+    #[serde(default, with = "crate::release::v0_4")]
+    pub has_default_limit: bool,
+    /// Whether a policy has set [`Self::dead_letter_exchange`]. The route then needs no user's permissions.
+    #[serde(default, with = "crate::release::v0_4")]
+    pub has_policy_route: bool,
 }
 
 impl QueueRules {
+    /// Whether messages with a priority of at least [`limits::HIGH_PRIORITY_MIN`] get two of every three deliveries.
+    pub fn has_two_priorities(&self) -> bool {
+        self.has_quorum_defaults && self.max_priority.is_none()
+    }
+
+    /// Whether the order of a queue's messages depends on their AMQP priorities.
+    pub fn reads_priorities(&self) -> bool {
+        self.has_quorum_defaults || self.max_priority.is_some()
+    }
+
     /// Reads the arguments of `declaration`, and ignores unknown ones. An override replaces the argument of its name, or removes it if it
     /// is [`Value::Void`].
     ///
@@ -154,10 +178,10 @@ impl QueueRules {
             dead_letter_exchange: read.text(DEAD_LETTER_EXCHANGE)?.map(str::to_owned),
             dead_letter_routing_key: read.text(DEAD_LETTER_ROUTING_KEY)?.map(str::to_owned),
             max_priority: read.integer("x-max-priority", 0..=255)?.map(|it| it as u8).filter(|it| *it > 0),
-            delivery_limit: match read.get("x-delivery-limit") {
+            delivery_limit: match read.get(DELIVERY_LIMIT) {
                 None => None,
                 Some(Value::Integer(limit)) => u32::try_from(*limit).ok().filter(|it| *it < u32::MAX),
-                Some(_) => return Err(invalid("x-delivery-limit", "it must be an integer")),
+                Some(_) => return Err(invalid(DELIVERY_LIMIT, "it must be an integer")),
             },
             single_active_consumer: match read.get("x-single-active-consumer") {
                 None => false,
@@ -165,6 +189,7 @@ impl QueueRules {
                 Some(_) => return Err(invalid("x-single-active-consumer", "it must be a boolean")),
             },
             is_quorum: read.choice(QUEUE_TYPE, &[("classic", false), ("quorum", true)])?.unwrap_or_default(),
+            ..Self::default()
         };
         check_exchange_name(DEAD_LETTER_EXCHANGE, rules.dead_letter_exchange.as_deref())?;
         if rules.dead_letter_routing_key.is_some() && rules.dead_letter_exchange.is_none() {
@@ -269,6 +294,22 @@ fn compare<T: PartialEq + fmt::Display>(
 }
 
 impl QueueDeclaration {
+    /// The value of `x-queue-type`.
+    pub fn queue_type(&self) -> QueueType {
+        self.arguments.get(QUEUE_TYPE).and_then(Value::as_text).and_then(QueueType::named).unwrap_or_default()
+    }
+
+    /// Gives it the `default` type of its namespace, unless it names a type or cannot be a quorum queue. An `existing` queue
+    /// of another type still matches the declarations that it has matched so far.
+    #[must_use]
+    pub fn with_default_type(mut self, default: QueueType, existing: Option<&Self>) -> Self {
+        let can_be_quorum = self.durable && !self.exclusive && !self.auto_delete;
+        if default == QueueType::Quorum && can_be_quorum && existing.is_none_or(|it| it.queue_type() == default) {
+            self.arguments.entry(QUEUE_TYPE.to_owned()).or_insert(Value::Text(default.name().to_owned()));
+        }
+        self
+    }
+
     /// Compares a later declaration with this one, except for `exclusive` and for unknown arguments.
     ///
     /// # Errors
@@ -293,7 +334,8 @@ impl ExchangeDeclaration {
     /// [`RoutingError::Inequivalent`] for the first difference.
     pub fn check_equivalent(&self, received: &Self) -> Result<(), RoutingError> {
         let both = [self, received];
-        compare("type", both.map(|it| Some(it.kind.name())))?;
+        compare("type", both.map(|it| Some(it.type_name())))?;
+        compare(super::DELAYED_KIND, both.map(|it| Some(it.kind.name())))?;
         compare("durable", both.map(|it| Some(it.durable)))?;
         compare("auto_delete", both.map(|it| Some(it.auto_delete)))?;
         compare("internal", both.map(|it| Some(it.internal)))?;

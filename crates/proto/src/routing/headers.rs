@@ -29,6 +29,9 @@ pub const PRIORITY: &str = "amqp-priority";
 pub const TYPES: &str = "amqp-types";
 /// Precedes the name of a table entry that would otherwise be taken for a property.
 pub const ESCAPE: &str = "amqp-header-";
+/// The milliseconds for which a [delayed exchange](super::ExchangeDeclaration::is_delayed) holds the message. Consumers get it negated.
+pub const DELAY: &str = "x-delay";
+
 /// The media type of the payload.
 pub const CONTENT_TYPE: &str = "content-type";
 
@@ -68,6 +71,36 @@ pub fn has_copy_keys(content: &[u8]) -> bool {
         rest = after;
     }
     false
+}
+
+/// The milliseconds in a value of [`DELAY`]. As in RabbitMQ's plugin, it may be an integer, a fraction or a string, and one outside
+/// 1 to 2^32 - 1 asks for no delay.
+pub fn parse_delay(text: &str) -> Option<u32> {
+    let millis = text.parse::<f64>().ok()?;
+    (1.0..=f64::from(u32::MAX)).contains(&millis).then_some(millis as u32)
+}
+
+/// The delay that the first [`DELAY`] header of `content` asks for, in milliseconds.
+pub fn delay_ms(content: &[u8]) -> Option<u32> {
+    parse_delay(pairs(content).find(|(name, _)| *name == DELAY)?.1)
+}
+
+/// Returns `content` with its [`DELAY`] negated, if it has one. A consumer that publishes it again then causes no second delay.
+pub fn negate_delay(content: &[u8]) -> Option<Vec<u8>> {
+    let negated = format!("-{}", delay_ms(content)?);
+    let entries = pairs(content).filter(|(name, _)| entry_name(name).is_some());
+    let position = entries.take_while(|(name, _)| *name != DELAY).count();
+    // The type of the entry may be unsigned.
+    let signed = |letters: &str| -> String {
+        let is_delay = |at, letter| at == position && letter != 'S';
+        letters.chars().enumerate().map(|(at, letter)| if is_delay(at, letter) { 'l' } else { letter }).collect()
+    };
+    let headers = Vec::from_iter(pairs(content).map(|(name, text)| match name {
+        DELAY => (name, negated.clone()),
+        TYPES => (name, signed(text)),
+        _ => (name, text.to_owned()),
+    }));
+    Some([&frame::encode(&headers)[..], &content[head(content).len()..]].concat())
 }
 
 /// The encoded headers at the front of `content`.

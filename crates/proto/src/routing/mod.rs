@@ -3,6 +3,10 @@
 pub mod arguments;
 pub mod dry_run;
 pub mod headers;
+pub mod layers;
+#[cfg(feature = "patterns")]
+mod pattern;
+pub mod policy;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -11,6 +15,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::arguments::{Arguments, QueueRules, Value};
 use self::dry_run::{DryRun, DryRunRequest};
+pub use self::layers::{ArgumentLayers, ArgumentSource};
+#[cfg(feature = "patterns")]
+pub use self::pattern::NamePattern;
+pub use self::policy::{AppliedPolicy, Policy, PolicyEffect, PolicyList, PolicyScope, PolicySubject};
 pub use self::rules::check_publish;
 use crate::messaging::sharing::WhenFull;
 use crate::messaging::topic::is_topic;
@@ -39,6 +47,12 @@ pub const BUILT_IN_EXCHANGES: [(&str, ExchangeKind); 5] = [
 ];
 /// The exchange that meets the topics. The name of a topic is its routing key there.
 pub const TOPIC_EXCHANGE: &str = "amq.topic";
+/// The type with which AMQP declares an exchange that [delays messages](ExchangeDeclaration::is_delayed).
+pub const DELAYED_EXCHANGE_TYPE: &str = "x-delayed-message";
+
+/// The argument of such an exchange that names its [`ExchangeKind`].
+pub const DELAYED_KIND: &str = "x-delayed-type";
+
 /// The argument of a binding that says what a publish does if its target is full: `skip` or `reject`.
 pub const WHEN_FULL: &str = "x-when-full";
 
@@ -108,12 +122,47 @@ pub struct ExchangeDeclaration {
     pub internal: bool,
     /// The exchange that routes the messages which match none of its bindings. The empty name is the default exchange.
     pub alternate: Option<String>,
+    /// Whether a message that is published to it with the header [`x-delay`](headers::DELAY) is routed only after that delay.
+    #[serde(default, with = "v0_4")]
+    pub is_delayed: bool,
 }
 
 impl ExchangeDeclaration {
     /// A durable exchange with no other property, like the built-in ones.
     pub fn new(kind: ExchangeKind) -> Self {
-        Self { kind, durable: true, auto_delete: false, internal: false, alternate: None }
+        Self { kind, durable: true, auto_delete: false, internal: false, alternate: None, is_delayed: false }
+    }
+
+    /// Its type in AMQP.
+    pub fn type_name(&self) -> &'static str {
+        if self.is_delayed { DELAYED_EXCHANGE_TYPE } else { self.kind.name() }
+    }
+
+    /// Reads the type and the arguments of a declaration in AMQP. The result is durable, and neither auto-delete nor internal.
+    ///
+    /// # Errors
+    /// [`RoutingError::InvalidArgument`] for an unknown type, whose argument is `type`, or for a wrong argument.
+    pub fn of_type(type_name: &str, given: &Arguments) -> Result<Self, RoutingError> {
+        let is_delayed = type_name == DELAYED_EXCHANGE_TYPE;
+        let kind = if is_delayed { given.get(DELAYED_KIND).and_then(Value::as_text) } else { Some(type_name) };
+        let kind =
+            ExchangeKind::ALL.into_iter().find(|it| Some(it.name()) == kind).ok_or_else(|| match is_delayed {
+                true => arguments::invalid(DELAYED_KIND, "it must be direct, fanout, topic or headers"),
+                false => arguments::invalid("type", "it must be direct, fanout, topic, headers or x-delayed-message"),
+            })?;
+        let alternate = match given.get(arguments::ALTERNATE_EXCHANGE) {
+            None => None,
+            Some(Value::Text(alternate)) => Some(alternate.clone()),
+            Some(_) => return Err(arguments::invalid(arguments::ALTERNATE_EXCHANGE, "use a string")),
+        };
+        Ok(Self { alternate, is_delayed, ..Self::new(kind) })
+    }
+
+    /// Its arguments in AMQP.
+    pub fn arguments(&self) -> Arguments {
+        let alternate = self.alternate.as_deref().map(|name| (arguments::ALTERNATE_EXCHANGE, name));
+        let all = alternate.into_iter().chain(self.is_delayed.then_some((DELAYED_KIND, self.kind.name())));
+        all.map(|(name, text)| (name.to_owned(), Value::Text(text.to_owned()))).collect()
     }
 }
 
@@ -166,6 +215,32 @@ impl Binding {
             policy.ok_or_else(|| arguments::invalid(WHEN_FULL, "it must be skip or reject"))
         };
         self.arguments.get(WHEN_FULL).map(parse).transpose()
+    }
+}
+
+/// The value of `x-queue-type`. Every queue is replicated, so the type only chooses defaults.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum QueueType {
+    /// It has no defaults.
+    #[default]
+    Classic,
+    /// It has [the defaults of RabbitMQ's quorum queues](QueueRules::has_quorum_defaults).
+    Quorum,
+}
+
+impl QueueType {
+    /// The type's name in AMQP, in the CLI and in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Classic => "classic",
+            Self::Quorum => "quorum",
+        }
+    }
+
+    /// The type with this [name](Self::name).
+    pub fn named(name: &str) -> Option<Self> {
+        [Self::Classic, Self::Quorum].into_iter().find(|it| it.name() == name)
     }
 }
 
@@ -252,6 +327,12 @@ pub enum RoutingChange {
         /// Fails if it has a ready message.
         if_empty: bool,
     },
+    /// Adds a policy, or replaces the one with its name. Existing queues get it within the next log entries.
+    SetPolicy(Policy),
+    /// Deletes the policy with this name. Succeeds if there is none.
+    DeletePolicy(Name),
+    /// Sets [`PolicyList::default_queue_type`]. Existing queues keep their type.
+    SetDefaultQueueType(QueueType),
 }
 
 /// The result of a [`RoutingChange`].
@@ -366,6 +447,19 @@ pub enum RoutingQuery {
     },
     /// Where a publish would go. It needs the permission to publish to the topic or the exchange, or to monitor it.
     DryRun(DryRunRequest),
+    /// The namespace's policies and its default queue type. It needs no permission, like the policy of a queue.
+    Policies,
+    /// A page of the queues whose arguments would change with a policy, by name. It needs `admin`.
+    PolicyEffects {
+        /// The name of the policy that would be replaced or deleted.
+        name: Name,
+        /// The new policy, or `None` for a deletion.
+        policy: Option<Box<Policy>>,
+        /// The last queue of the previous page.
+        after: Option<Name>,
+        /// Maximum size of the page.
+        limit: u32,
+    },
 }
 
 /// The answer to the [`RoutingQuery`] of the same name.
@@ -385,6 +479,10 @@ pub enum RoutingAnswer {
     Connections(Vec<ConnectionInfo>, bool),
     /// The targets and the routes.
     DryRun(DryRun),
+    /// The policies.
+    Policies(PolicyList),
+    /// A page, and whether more follow.
+    PolicyEffects(Vec<PolicyEffect>, bool),
 }
 
 /// An exchange in a listing.
@@ -402,6 +500,12 @@ pub struct ExchangeInfo {
     pub published: u64,
     /// Number of those that matched no queue.
     pub unroutable: u64,
+    /// The policy that applies to it.
+    #[serde(default, with = "v0_4")]
+    pub policy: Option<AppliedPolicy>,
+    /// Number of messages that wait in it for their delay.
+    #[serde(default, with = "v0_4")]
+    pub delayed: u64,
 }
 
 /// A binding in a listing.
@@ -419,7 +523,7 @@ pub struct BindingInfo {
 }
 
 /// A queue as an AMQP client sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeclaredQueueInfo {
     /// `None` if it was created without a declaration.
     pub declaration: Option<QueueDeclaration>,
@@ -441,6 +545,18 @@ pub struct DeclaredQueueInfo {
     /// The first few queues for which dead letters wait, with their numbers.
     #[serde(default, with = "v0_4")]
     pub waiting_for: Vec<(Name, u64)>,
+    /// The policy that applies to it.
+    #[serde(default, with = "v0_4")]
+    pub policy: Option<AppliedPolicy>,
+    /// See [`QueueRules::has_quorum_defaults`].
+    #[serde(default, with = "v0_4")]
+    pub has_quorum_defaults: bool,
+    /// The default queue type of its namespace.
+    #[serde(default, with = "v0_4")]
+    pub default_type: QueueType,
+    /// See [`layers::changed_by_settings`].
+    #[serde(default, with = "v0_4")]
+    pub changed_settings: Arguments,
 }
 
 /// A connection in a listing.

@@ -99,7 +99,11 @@ impl RoutingChange {
             Self::OpenConnection { .. } => Err(not_for_clients()),
             Self::CloseConnection(id) if connection == Some(*id) => Ok(()),
             Self::CancelConsumer(_) if connection.is_some() => Ok(()),
-            Self::CloseConnection(_) | Self::CancelConsumer(_) => checker.require(Need::Admin),
+            Self::CloseConnection(_)
+            | Self::CancelConsumer(_)
+            | Self::SetPolicy(_)
+            | Self::DeletePolicy(_)
+            | Self::SetDefaultQueueType(_) => checker.require(Need::Admin),
             Self::DeclareExchange { name, declaration } => {
                 checker.require(Need::On(Action::Manage, Kind::Exchange, name))?;
                 declaration.alternate.iter().try_for_each(|alternate| {
@@ -143,7 +147,8 @@ impl RoutingChange {
                 let texts = [&label.name, &label.product, &label.peer];
                 texts.into_iter().filter(|text| !text.is_empty()).try_for_each(|text| named(text))
             }
-            Self::CloseConnection(_) | Self::CancelConsumer(_) => Ok(()),
+            Self::CloseConnection(_) | Self::CancelConsumer(_) | Self::SetDefaultQueueType(_) => Ok(()),
+            Self::SetPolicy(policy) => named(&policy.name).and(policy.check().map_err(ErrorCode::from)),
             Self::DeclareExchange { name, declaration } => {
                 named(name)?;
                 Ok(arguments::check_exchange_name(ALTERNATE_EXCHANGE, declaration.alternate.as_deref())?)
@@ -160,6 +165,7 @@ impl RoutingChange {
             Self::DeleteExchange { name, .. }
             | Self::TouchQueue(name)
             | Self::PurgeQueue(name)
+            | Self::DeletePolicy(name)
             | Self::DeleteQueue { name, .. } => named(name),
         }
     }
@@ -178,6 +184,9 @@ impl RoutingChange {
             | Self::Unbind(_)
             | Self::TouchQueue(_)
             | Self::PurgeQueue(_)
+            | Self::SetPolicy(_)
+            | Self::DeletePolicy(_)
+            | Self::SetDefaultQueueType(_)
             | Self::DeleteQueue { .. } => Admission::Reserved,
         }
     }
@@ -195,6 +204,8 @@ impl RoutingQuery {
             Self::Queue(name) => checker.require(Need::Any(Kind::Queue, name)),
             Self::IsBound(binding) => check_binding(checker, binding),
             Self::DryRun(request) => request.authorize(checker),
+            Self::Policies => Ok(()),
+            Self::PolicyEffects { .. } => checker.require(Need::Admin),
             // The answer leaves out what the caller may not see.
             Self::Exchanges { .. } | Self::Bindings { .. } | Self::Connections { .. } => Ok(()),
         }

@@ -16,6 +16,9 @@ use crate::types::Name;
 pub const ADMIN: &str = "admin";
 /// The name under which Mosquitto's user `admin` is imported. No name in a password file has a colon.
 pub const IMPORTED_ADMIN: &str = "mosquitto:admin";
+/// The name under which RabbitMQ's user `admin` is imported into the default namespace. It logs in as `admin` over AMQP and at `/api`.
+/// The name has no colon, which HTTP's basic authentication could not express.
+pub const IMPORTED_AMQP_ADMIN: &str = "admin@rabbitmq";
 /// The built-in role that may do everything with clients, queues and topics, but not administer.
 pub const APP: &str = "app";
 /// The built-in role that may see everything except messages, users and tokens, and change nothing.

@@ -108,6 +108,8 @@ fn reads() {
         bindings: 1,
         published: 3,
         unroutable: 2,
+        policy: None,
+        delayed: 0,
     };
     let declared = DeclaredQueueInfo {
         declaration: Some(queue()),
@@ -117,8 +119,7 @@ fn reads() {
         messages: 2,
         consumers: 3,
         waiting_dead_letters: 4,
-        route_owners: Vec::new(),
-        waiting_for: Vec::new(),
+        ..DeclaredQueueInfo::default()
     };
     let connection = ConnectionInfo {
         id: ID,
@@ -161,6 +162,42 @@ fn reads() {
     };
     let history = History { rerouted: Some(Box::new(route)), ..History::default() };
     golden.frame("history", restante_proto::wire::client::REPLY_KIND, &history, &[]);
+    golden.finish();
+}
+
+#[test]
+fn policies() {
+    use restante_proto::routing::{AppliedPolicy, Policy, PolicyEffect, PolicyList, PolicyScope, QueueType};
+    let mut golden = Golden::open("policies.hex");
+    let policy = Policy {
+        name: name("ttl"),
+        pattern: "^jobs".into(),
+        scope: PolicyScope::QuorumQueues,
+        priority: -300,
+        definition: arguments(),
+        covers_undeclared: true,
+    };
+    let changes = [
+        RoutingChange::SetPolicy(policy.clone()),
+        RoutingChange::DeletePolicy(name("ttl")),
+        RoutingChange::SetDefaultQueueType(QueueType::Quorum),
+    ];
+    golden.value("changes", &changes);
+    golden.value("scopes", &PolicyScope::ALL);
+    let new = Some(Box::new(policy.clone()));
+    let effects = RoutingQuery::PolicyEffects { name: name("ttl"), policy: new, after: Some(name("jobs")), limit: 300 };
+    golden.value("queries", &[RoutingQuery::Policies, effects]);
+    golden.value("applied", &AppliedPolicy::from(&policy));
+    let effect = PolicyEffect {
+        queue: name("jobs"),
+        policy: Some(name("ttl")),
+        changes: vec![("x-message-ttl".into(), None, Some(Value::Integer(300)))],
+        removed: 2,
+        dead_letters: true,
+        expires_with: Some(3),
+    };
+    let list = PolicyList { policies: vec![policy], default_queue_type: QueueType::Classic, is_applying: true };
+    golden.value("answers", &[RoutingAnswer::Policies(list), RoutingAnswer::PolicyEffects(vec![effect], true)]);
     golden.finish();
 }
 

@@ -61,11 +61,13 @@ pub(crate) fn apply_batches(
     sessions::expire_sessions(logs, effect)?;
     accounts::end_deleted(logs, effect)?;
     declarations::end_unused(logs, effect)?;
+    super::policies::apply_pending(logs, effect)?;
     logs.update_dependents(effect)?;
     logs.review_logs(effect)?;
     routing::remove_orphans(logs);
     accounts::close_empty(logs, effect)?;
     logs.wake_for_letters()?;
+    super::policies::defer_created(logs);
     logs.compact_runs()?;
     logs.report_changes(effect);
     Ok(())

@@ -150,7 +150,8 @@ fn is_publish(send: &Outgoing<'_>) -> bool {
 /// What a message stores besides the copies in its destinations, by account.
 fn other_charges(logs: &Logs<'_>, send: &Outgoing<'_>) -> impl Iterator<Item = (Principal, u64)> + use<> {
     let owner = |key: u32| logs.catalog.destinations.get(key).account;
-    let is_delayed = is_publish(send) && fanout::due(logs, send.options).is_some();
+    let is_delayed =
+        (is_publish(send) || matches!(send.to, Target::Exchange(_))) && fanout::due(logs, send.options).is_some();
     let charges = [
         (is_delayed || send.options.last_value == Some(LastValue::Set)).then(|| (send.context.principal(), cost(send))),
         send.options.receipt.then(|| (owner(send.sender), MESSAGE_OVERHEAD_BYTES)),

@@ -1,10 +1,13 @@
 //! Declares queues for AMQP clients, and deletes those that are abandoned or have expired.
 
+use super::policies;
+use crate::catalog::amqp::declared::settings_of;
+use restante_proto::routing::{ArgumentLayers, QueueType};
 use std::io;
 
 use restante_proto::limits::usage::Resource;
 use restante_proto::limits::{DESTINATION_COST_BYTES, EXCLUSIVE_QUEUES_MAX};
-use restante_proto::queue::{QueueSetting, QueueSettings, RetryPolicy, RetrySetting};
+use restante_proto::queue::{QueueSettings, RetryPolicy};
 use restante_proto::routing::{
     Arguments, ConnectionId, GENERATED_QUEUE_PREFIX, QueueDeclaration, QueueRules, REPLY_QUEUE_PREFIX, RESERVED_PREFIX,
     RoutingError, RoutingOutcome, arguments,
@@ -36,14 +39,6 @@ fn invalid(argument: &str, reason: &str) -> ErrorCode {
     RoutingError::InvalidArgument { argument: argument.to_owned(), reason: reason.to_owned() }.into()
 }
 
-/// The rules that are ordinary settings of a queue.
-fn settings_of(rules: &QueueRules) -> [QueueSetting; 2] {
-    [
-        QueueSetting::TtlMs(rules.message_ttl_ms.map(|millis| millis.max(1))),
-        QueueSetting::Retry(RetrySetting::MaxAttempts(rules.delivery_limit.map(|limit| limit.saturating_add(1)))),
-    ]
-}
-
 pub(super) fn declare(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
@@ -52,7 +47,12 @@ pub(super) fn declare(
     declaration: QueueDeclaration,
     emit: EffectSink<'_>,
 ) -> Result<RoutingOutcome, RequestError> {
-    let rules = QueueRules::of(&declaration, &Arguments::new()).map_err(ErrorCode::from)?;
+    let namespace = context.namespace();
+    let default_type = logs.catalog.policies(namespace).map(|it| it.default_queue_type).unwrap_or_default();
+    let existing =
+        logs.catalog.usable_queue(namespace, &name).and_then(|key| logs.catalog.destinations.get(key).declared());
+    let declaration = declaration.with_default_type(default_type, existing.map(|it| &it.declaration));
+    QueueRules::of(&declaration, &Arguments::new()).map_err(ErrorCode::from)?;
     if declaration.exclusive && connection.is_none() {
         return Err(invalid("exclusive", "only an AMQP connection can declare an exclusive queue").into());
     }
@@ -76,6 +76,15 @@ pub(super) fn declare(
         logs.catalog.mark_used(key);
         return Ok(counts(logs.catalog, key));
     }
+    let policy = policies::for_declaration(logs, namespace, &name, declaration.queue_type())?;
+    let layers = ArgumentLayers {
+        declaration: &declaration,
+        overrides: &Arguments::new(),
+        policy: policy.as_ref(),
+        has_quorum_defaults: declaration.queue_type() == QueueType::Quorum
+            && logs.catalog.rules().gives_quorum_defaults(),
+    };
+    let rules = layers.rules().map_err(ErrorCode::from)?;
     let declared = Declared {
         owner: context.principal(),
         exclusive_to,
@@ -94,7 +103,9 @@ pub(super) fn declare(
     }
     let key = logs.catalog.add_queue(context.id, context.account(), name, settings);
     logs.catalog.lifetimes.insert(logs.catalog.destinations.get(key).log_id(), &declared);
-    logs.catalog.queue_mut(key)?.amqp = Some(Box::new(declared));
+    let queue = logs.catalog.queue_mut(key)?;
+    queue.amqp = Some(Box::new(declared));
+    queue.policy = policy.map(Box::new);
     logs.catalog.mark_used(key);
     Ok(NO_QUEUE)
 }
@@ -161,27 +172,28 @@ fn has_unchecked_route(overrides: &Arguments, old: &QueueRules, new: &QueueRules
     (has_exchange || has_key) && !is_named && !is_same
 }
 
-/// The first owner and the editors of a queue's dead-letter route, once it has these `overrides` and `rules`.
+/// The first owner and the editors of a queue's dead-letter route, once it has these `overrides` and `rules`. Without
+/// overrides it would have the rules `unchanged`.
 fn route_owners(
     catalog: &mut Catalog,
     context: CommandContext<'_>,
     (creator, old): (Principal, &Declared),
     overrides: &Arguments,
-    rules: &QueueRules,
-) -> Result<(Principal, CoOwners), ErrorCode> {
+    [unchanged, rules]: [&QueueRules; 2],
+) -> (Principal, CoOwners) {
     if !catalog.rules().checks_route_authors() {
         let is_adopted =
             catalog.access.is_admin(&context.acting.actor) && overrides.contains_key(arguments::DEAD_LETTER_EXCHANGE);
         let owner = if is_adopted { catalog.namespace_account(context.namespace()) } else { creator };
-        return Ok((owner, CoOwners::default()));
+        return (owner, CoOwners::default());
     }
     let route = |it: &QueueRules| (it.dead_letter_exchange.clone(), it.dead_letter_routing_key.clone());
-    let is_declared = route(rules) == route(&QueueRules::of(&old.declaration, &Arguments::new())?);
-    Ok(match route(rules) == route(&old.rules) {
+    let is_declared = route(rules) == route(unchanged) && rules.has_policy_route == unchanged.has_policy_route;
+    match route(rules) == route(&old.rules) && rules.has_policy_route == old.rules.has_policy_route {
         true => (old.owner, catalog.editors_with(&old.editors, context.acting)),
         false if is_declared => (creator, CoOwners::default()),
         false => (creator, CoOwners::only(context.acting)),
-    })
+    }
 }
 
 pub(super) fn set_overrides(
@@ -198,7 +210,9 @@ pub(super) fn set_overrides(
         let reason = "the queue was not declared over AMQP, so it has no arguments; change its settings instead";
         return Err(ErrorCode::InvalidSetting(reason.into()).into());
     };
-    let rules = QueueRules::of(&old.declaration, &overrides).map_err(ErrorCode::from)?;
+    let layers = old.layers(queue.policy());
+    let unchanged = ArgumentLayers { overrides: &Arguments::new(), ..layers }.rules().map_err(ErrorCode::from)?;
+    let rules = ArgumentLayers { overrides: &overrides, ..layers }.rules().map_err(ErrorCode::from)?;
     if rules.max_priority != old.rules.max_priority {
         return Err(invalid("x-max-priority", "it cannot change once the queue exists").into());
     }
@@ -216,7 +230,7 @@ pub(super) fn set_overrides(
         logs.catalog.queue(key)?.settings.clone(),
         changes.clone(),
     )?;
-    let (owner, editors) = route_owners(logs.catalog, context, (creator, &old), &overrides, &rules)?;
+    let (owner, editors) = route_owners(logs.catalog, context, (creator, &old), &overrides, [&unchanged, &rules]);
     logs.catalog.waiting_letters.wake_all();
     logs.catalog.change_declared(key, |it| {
         it.argument_bytes = (arguments::bytes(&it.declaration.arguments) + arguments::bytes(&overrides)) as u64;

@@ -21,6 +21,14 @@ pub(super) fn publish(
     exchange: &str,
     emit: EffectSink<'_>,
 ) -> Result<SendOutcome, NotSent> {
+    if let Some(delay_ms) = delay_in(logs, send, exchange, send.contents) {
+        // As for a delayed publish to a topic, the recipients are resolved when it is due.
+        let options = restante_proto::messaging::sharing::SendOptions { delay_ms: delay_ms.into(), ..send.options };
+        let mut routed = [(Outgoing { options, ..send.clone() }, router::Route::default())];
+        budget::admit(logs, send, &mut routed, 0)?;
+        let [(delayed, route)] = &routed;
+        return Ok(fanout::store(logs, delayed, route, emit)?);
+    }
     let found = router::for_exchange(logs.catalog, exchange, send.context.acting, send.routed())?;
     logs.work.sending += found.units;
     if found.is_incomplete {
@@ -39,6 +47,12 @@ pub(super) fn publish(
     logs.work.sending += (count - 1) * logs.copy_units(keys.filter(|key| reads_each_message(logs, **key)));
     logs.catalog.count_routed(namespace, exchange, count, found.is_unroutable());
     Ok(SendOutcome::Reached { inboxes, full })
+}
+
+/// The milliseconds for which `exchange` holds a message of `send` with this `content`, if it delays it.
+fn delay_in(logs: &Logs<'_>, send: &Outgoing<'_>, exchange: &str, content: &[u8]) -> Option<u32> {
+    let declaration = &logs.catalog.exchanges.find(send.context.namespace(), exchange)?.stored?.declaration;
+    (declaration.is_delayed && !declaration.internal).then(|| headers::delay_ms(content)).flatten()
 }
 
 /// Sends a connection's message to the queue at `key`, which may refuse it by its length limit or as too large.
@@ -92,7 +106,10 @@ pub(super) fn run_length(logs: &mut Logs<'_>, run: &Outgoing<'_>, exchange: &str
     let envelope = Envelope::of(first);
     let has_same_keys = |content: &[u8]| Envelope::of(content).keys().eq(envelope.keys());
     let units_left = logs.budget.units_left((Task::Fanout, run.context.namespace()));
-    if units_left == 0 || !run.each_content().nth(1).is_some_and(has_same_keys) {
+    let is_delayed = |content: &[u8]| delay_in(logs, run, exchange, content).is_some();
+    let has_delays = logs.catalog.exchanges.find(run.context.namespace(), exchange).is_some_and(|it| it.is_delayed());
+    let undelayed = if has_delays { run.each_content().take_while(|it| !is_delayed(it)).count() } else { usize::MAX };
+    if units_left == 0 || undelayed < 2 || !run.each_content().nth(1).is_some_and(has_same_keys) {
         return 1;
     }
     let found = router::for_exchange(logs.catalog, exchange, run.context.acting, run.routed());
@@ -113,7 +130,7 @@ pub(super) fn run_length(logs: &mut Logs<'_>, run: &Outgoing<'_>, exchange: &str
     let has_same_qos = |it: &[u8]| !found.has_crossed || is_at_most_once(it) == is_at_most_once(first);
     let has_same_route =
         |it: &&[u8]| headers::head(it) == head || (!found.reads_headers && has_same_keys(it) && has_same_qos(it));
-    let count = run.each_content().take_while(has_same_route).count();
+    let count = run.each_content().take(undelayed).take_while(has_same_route).count();
     let units_per_message =
         logs.copy_units(recipients.iter().chain(retaining)).saturating_sub(logs.budget.free_units(1));
     let affordable = units_left.checked_div(units_per_message).map_or(count, |fit| count.min(fit as usize + 1));
@@ -127,5 +144,5 @@ pub(super) fn run_length(logs: &mut Logs<'_>, run: &Outgoing<'_>, exchange: &str
 /// Whether the work of appending a run to the queue at `key` grows with its length, even if it has no labels.
 pub(super) fn reads_each_message(logs: &Logs<'_>, key: u32) -> bool {
     let declared = logs.catalog.destinations.get(key).declared();
-    declared.is_some_and(|it| it.rules.max_priority.is_some() || it.rules.max_length_bytes.is_some())
+    declared.is_some_and(|it| it.rules.reads_priorities() || it.rules.max_length_bytes.is_some())
 }

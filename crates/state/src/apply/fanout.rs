@@ -354,6 +354,9 @@ fn schedule(
     let copies: Vec<DelayedTo> = match send.to {
         Target::Topic(name) => vec![DelayedTo::publish(namespace, sender, Some(name), send.options.last_value)],
         Target::Broadcast => vec![DelayedTo::publish(namespace, sender, None, None)],
+        Target::Exchange(name) => Vec::from_iter(
+            logs.catalog.exchanges.find(namespace, name).map(|it| DelayedTo::Exchange { namespace, exchange: it.id }),
+        ),
         _ => recipients.iter().map(|key| DelayedTo::Log(logs.catalog.destinations.get(*key).log_id())).collect(),
     };
     store_run(logs, send, recipients, copies.len() as u32, 0);

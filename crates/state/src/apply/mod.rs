@@ -18,6 +18,7 @@ mod fanout;
 mod inboxes;
 mod jobs;
 mod operations;
+mod policies;
 mod producers;
 mod queues;
 mod relations;

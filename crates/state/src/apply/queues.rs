@@ -77,20 +77,32 @@ pub(super) fn update_queue(
     let namespace = context.namespace();
     let key = logs.catalog.queue_key(namespace, name)?;
     let old = logs.catalog.queue(key)?.settings.clone();
-    let settings = logs.catalog.changed_settings(namespace, name, old.clone(), changes.clone())?;
+    let settings = logs.catalog.changed_settings(namespace, name, old, changes.clone())?;
     logs.catalog.record_route(key, context.acting, changes.iter().filter_map(QueueSetting::as_retry));
+    if changes.contains(&QueueSetting::Paused(false)) {
+        logs.catalog.queue_mut(key)?.jobs.paused_until = Time(0);
+    }
+    replace_settings(logs, key, settings, emit)?;
+    Ok(Outcome::Done)
+}
+
+/// Gives the queue at `key` valid `settings`, and applies them to its messages.
+pub(super) fn replace_settings(
+    logs: &mut Logs<'_>,
+    key: u32,
+    settings: restante_proto::queue::QueueSettings,
+    emit: EffectSink<'_>,
+) -> std::io::Result<()> {
+    let old = logs.catalog.queue(key)?.settings.clone();
     logs.catalog.touch_destination(key);
     logs.catalog.destinations.change_policy(key, |details| {
         if let Some(queue) = &mut details.queue {
             queue.settings = settings;
-            if changes.contains(&QueueSetting::Paused(false)) {
-                queue.jobs.paused_until = Time(0);
-            }
         }
     });
     logs.apply_queue_settings(key, &old, emit)?;
     logs.review_later(key);
-    Ok(Outcome::Done)
+    Ok(())
 }
 
 pub(super) fn pause_queue(

@@ -1,5 +1,7 @@
 //! Dispatches [`RoutingChange`]s, and removes the bindings of deleted exchanges and queues.
 
+use super::policies;
+use crate::index::delays::exchange_schedule;
 use restante_proto::RequestId;
 use restante_proto::routing::{Binding, BindingTarget, ConnectionId, RoutingChange, RoutingOutcome};
 
@@ -16,7 +18,7 @@ pub(super) fn change(
     change: RoutingChange,
     emit: EffectSink<'_>,
 ) -> Result<RoutingOutcome, RequestError> {
-    use RoutingChange::{Bind, DeclareExchange, DeleteExchange, Unbind};
+    use RoutingChange::{Bind, DeclareExchange, DeleteExchange, DeletePolicy, SetDefaultQueueType, SetPolicy, Unbind};
     let namespace = context.namespace();
     if let DeclareExchange { .. } | DeleteExchange { .. } | Bind(_) | Unbind(_) = change {
         logs.catalog.check_connection(context.principal(), connection)?;
@@ -30,7 +32,18 @@ pub(super) fn change(
     }
     let existed = match change {
         DeclareExchange { name, declaration } => logs.catalog.declare_exchange(context, &name, declaration)?,
-        DeleteExchange { name, if_unused } => logs.catalog.delete_exchange(namespace, &name, if_unused)?,
+        DeleteExchange { name, if_unused } => {
+            let delayed = logs.catalog.exchanges.find(namespace, &name).filter(|it| it.is_delayed()).map(|it| it.id);
+            let existed = logs.catalog.delete_exchange(namespace, &name, if_unused)?;
+            delayed.map(|id| logs.drop_scheduled(exchange_schedule(id), context.id, emit)).transpose()?;
+            existed
+        }
+        SetPolicy(policy) => policies::replace(logs, namespace, &policy.name.clone(), Some(policy))?,
+        DeletePolicy(name) => policies::replace(logs, namespace, &name, None)?,
+        SetDefaultQueueType(queue_type) => {
+            policies::set_default_queue_type(logs, namespace, queue_type);
+            true
+        }
         Bind(binding) => logs.catalog.bind(context, binding)?,
         Unbind(binding) => logs.catalog.unbind(namespace, &binding),
         other => return connections::change(logs, context, request_id, connection, other, emit),

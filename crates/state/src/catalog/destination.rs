@@ -434,6 +434,8 @@ pub(crate) struct Queue {
     pub mutes: Vec<(QueueProblem, Option<Time>)>,
     #[serde(default, with = "restante_proto::release::v0_4")]
     pub cancelled: CancelledJobs,
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub policy: Option<Box<restante_proto::routing::AppliedPolicy>>,
     /// The offsets that are leased, and their number. Both are derived from the consumers.
     #[serde(skip)]
     pub leased: RangeSet<u64>,
@@ -502,6 +504,12 @@ impl Queue {
     /// Whether it orders its messages by their AMQP priorities, instead of giving groups turns.
     pub fn has_ranks(&self) -> bool {
         self.amqp.as_ref().is_some_and(|declared| declared.rules.max_priority.is_some())
+    }
+
+    /// See [`QueueRules::has_two_priorities`](restante_proto::routing::QueueRules::has_two_priorities).
+    #[inline]
+    pub fn has_two_priorities(&self) -> bool {
+        self.amqp.as_ref().is_some_and(|declared| declared.rules.has_two_priorities())
     }
 
     fn bytes_besides_messages(&self) -> u64 {

@@ -92,6 +92,8 @@ pub(crate) struct Catalog {
     pub exchanges: Exchanges,
     pub connections: Connections,
     pub lifetimes: Lifetimes,
+    /// The queues that the current entry has created in namespaces with policies.
+    pub created_queues: Vec<crate::index::log::LogId>,
     pub waiting_letters: WaitingLetters,
     pub cursors: Cursors,
     pub schedules: Schedules,

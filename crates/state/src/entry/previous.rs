@@ -127,6 +127,11 @@ impl Rules {
         !self.is_before_0_4
     }
 
+    /// 0.3 treats a quorum queue like a classic one. A queue that it has declared stays so.
+    pub fn gives_quorum_defaults(self) -> bool {
+        !self.is_before_0_4
+    }
+
     /// 0.3 keeps all contents of a run until its last message is released.
     pub fn compacts_runs(self) -> bool {
         !self.is_before_0_4

@@ -1,5 +1,6 @@
 //! The rows that describe delayed messages.
 
+use restante_proto::Id;
 use restante_proto::NamespaceId;
 use restante_proto::job::search::Attempt;
 use restante_proto::messaging::sharing::LastValue;
@@ -51,6 +52,8 @@ pub(crate) enum DelayedTo {
     Subscribers { namespace: NamespaceId, sender: LogId, schedule: u64 },
     /// Like `Subscribers`, for a publish that also changes the last value of its topic.
     LastValue { namespace: NamespaceId, sender: LogId, schedule: u64, change: LastValue },
+    /// The queues to which a delayed exchange routes the message at the due time.
+    Exchange { namespace: NamespaceId, exchange: Id },
 }
 
 impl DelayedTo {
@@ -63,17 +66,20 @@ impl DelayedTo {
         }
     }
 
-    /// The namespace of a publish or broadcast.
+    /// The namespace of a message whose recipients are resolved when it is due.
     pub fn namespace(self) -> Option<NamespaceId> {
         match self {
             Self::Log(_) => None,
-            Self::Subscribers { namespace, .. } | Self::LastValue { namespace, .. } => Some(namespace),
+            Self::Subscribers { namespace, .. }
+            | Self::LastValue { namespace, .. }
+            | Self::Exchange { namespace, .. } => Some(namespace),
         }
     }
 
     /// The number under which the schedule lists the message.
     pub(crate) fn schedule(self) -> u64 {
         match self {
+            Self::Exchange { exchange, .. } => exchange_schedule(exchange),
             Self::Log(LogId(schedule)) | Self::Subscribers { schedule, .. } | Self::LastValue { schedule, .. } => {
                 schedule
             }
@@ -85,6 +91,11 @@ impl DelayedTo {
 /// need not exist to have delayed messages, so this is a hash of its name.
 pub(crate) fn topic_schedule(namespace: NamespaceId, topic: Option<&str>) -> u64 {
     secure_hash(&[&namespace.0.to_le_bytes(), topic.unwrap_or_default().as_bytes()]) as u64 | 1 << 63
+}
+
+/// The number under which the schedule lists the messages of a delayed exchange.
+pub(crate) fn exchange_schedule(exchange: Id) -> u64 {
+    exchange.0 | 1 << 63
 }
 
 /// When a delayed copy is due. Its row key is the [`DelayedTo::schedule`] and the message's id.

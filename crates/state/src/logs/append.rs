@@ -115,10 +115,15 @@ impl Logs<'_> {
     fn classify(&mut self, key: u32, new: &Located) -> io::Result<()> {
         let Some(declared) = self.catalog.destinations.get(key).declared() else { return Ok(()) };
         let highest = declared.rules.max_priority.unwrap_or(0);
+        let has_two_priorities = declared.rules.has_two_priorities();
+        let rank_of = |priority: u8| match has_two_priorities {
+            true => u8::from(priority >= restante_proto::limits::HIGH_PRIORITY_MIN),
+            false => priority.min(highest),
+        };
         let is_measured = declared.rules.max_length_bytes.is_some();
-        for offset in new.offsets().take_while(|_| highest > 0 || is_measured) {
+        for offset in new.offsets().take_while(|_| highest > 0 || has_two_priorities || is_measured) {
             let (head, bytes) = self.read_head(&self.message_at(key, offset)?, self.turn(Task::Deliver, key))?;
-            let class = (Envelope::of(&head).priority.min(highest), if is_measured { bytes } else { 0 });
+            let class = (rank_of(Envelope::of(&head).priority), if is_measured { bytes } else { 0 });
             self.work.sending += COPY_UNITS;
             if class != (0, 0) {
                 let annotation = self.annotate(key, offset)?;

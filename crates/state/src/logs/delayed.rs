@@ -58,7 +58,7 @@ impl Logs<'_> {
             self.change_reservation(&delayed, -1)?;
             if is_cancelled || self.catalog.wills.is_superseded(delayed.span.run) {
                 self.end_delayed(&delayed, ReleaseReason::Cancelled, emit)?;
-            } else if self.awaits_dropping(schedule, message)? {
+            } else if self.awaits_dropping(schedule, message)? || self.has_lost_exchange(&delayed) {
                 self.end_delayed(&delayed, ReleaseReason::Deregistered, emit)?;
             } else if delayed.is_waiting {
                 self.index.jobs.mark([schedule, message])?;
@@ -104,6 +104,11 @@ impl Logs<'_> {
         for key in route.recipients.iter().copied().chain(direct) {
             self.catalog.destination_mut(key).inbox.mark_redelivered();
         }
+    }
+
+    /// Whether the message waits in an exchange that was deleted.
+    fn has_lost_exchange(&self, delayed: &Delayed) -> bool {
+        matches!(delayed.to, DelayedTo::Exchange { exchange, .. } if self.catalog.exchanges.exchange(exchange).is_none())
     }
 
     /// Whether the unfinished deletion of a destination or a topic covers a delayed copy.
@@ -217,11 +222,19 @@ impl Logs<'_> {
         let arrival = Arrival { span, bytes: run.bytes_of(span)?, priority: run.priority(), labels: &[labels] };
         let log = match to {
             DelayedTo::Log(log) => log,
-            DelayedTo::Subscribers { namespace, .. } | DelayedTo::LastValue { namespace, .. } => {
+            DelayedTo::Subscribers { namespace, .. }
+            | DelayedTo::LastValue { namespace, .. }
+            | DelayedTo::Exchange { namespace, .. } => {
                 for key in &route.recipients {
                     self.free_capacity(*key, arrival.bytes, 0, emit)?;
                 }
-                if route.is_unroutable() && matches!(to, DelayedTo::Subscribers { .. }) {
+                if let DelayedTo::Exchange { exchange, .. } = to
+                    && let Some(name) = self.catalog.exchanges.exchange(exchange).map(|it| it.name.clone())
+                {
+                    let has_matched = route.recipients.len() + route.skipped.len() > route.suspended.len();
+                    self.catalog.count_routed(namespace, &name, 1, !has_matched);
+                }
+                if route.is_unroutable() && !matches!(to, DelayedTo::LastValue { .. }) {
                     self.count_unroutable(namespace, 1);
                 }
                 self.index.add_copies(span, route.recipients.len() as u32)?;
@@ -280,11 +293,18 @@ impl Logs<'_> {
         let sender = delayed.owner.unwrap_or_default();
         let cost = counted_bytes(1, bytes);
         let crosses = topic.as_ref().is_some_and(|topic| router::crosses_to_bindings(self.catalog, namespace, topic));
-        let (head, payload_bytes) =
-            if crosses { self.read_head(&Located::new(0, delayed.span), turn)? } else { Default::default() };
+        let exchange = if let DelayedTo::Exchange { exchange, .. } = delayed.to { Some(exchange) } else { None };
+        let (head, payload_bytes) = if crosses || exchange.is_some() {
+            self.read_head(&Located::new(0, delayed.span), turn)?
+        } else {
+            Default::default()
+        };
         let load = Load { bytes, payload_bytes: payload_bytes.into(), ..Load::default() };
         let routed = Routed { namespace, sender, head: &head, is_at_most_once: delayed.is_at_most_once };
-        let found = router::for_topic(self.catalog, topic.as_deref(), routed);
+        let found = match exchange {
+            Some(exchange) => router::for_delayed(self.catalog, exchange, routed),
+            None => router::for_topic(self.catalog, topic.as_deref(), routed),
+        };
         if self.budget.is_shared() {
             let copies = self.copy_units(found.targets.iter().map(|target| &target.key));
             self.budget.spend_units(turn, found.units + copies);
@@ -305,6 +325,11 @@ impl Logs<'_> {
                 })
             };
             let verdict = match target.verdict(catalog, load) {
+                // The publisher has its confirm, so the message exceeds a length limit that would refuse it.
+                Verdict::Skip if exchange.is_some() && target.holds_up_publishers() => Verdict::Deliver,
+                verdict => verdict,
+            };
+            let verdict = match verdict {
                 missed @ (Verdict::Skip | Verdict::Suspended) => missed,
                 verdict if has_share() => verdict,
                 _ if target.holds_up_publishers() && !is_will => return Ok(None),

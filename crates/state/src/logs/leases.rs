@@ -197,7 +197,7 @@ impl Logs<'_> {
         let consumer = &mut taken.consumer;
         let count = offsets.end - offsets.start;
         self.take_ready(key, lane, offsets.clone())?;
-        self.end_turn(key, lane)?;
+        self.end_turn(key, lane, count)?;
         let now = self.catalog.time;
         let rules = self.catalog.rules();
         let queue = self.catalog.queue_mut(key)?;
@@ -360,7 +360,10 @@ impl Logs<'_> {
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
         if taken.consumer.bound.is_some() {
-            let requeue = self.catalog.requeue_nack(&taken.consumer);
+            // A server detaches the consumers of a client that fails, so this one has lost its server, or an operator has ended it.
+            let queue = self.catalog.owner_of(taken.consumer.queue).map(|key| self.catalog.destinations.get(key));
+            let is_excused = queue.is_some_and(|it| it.has_default_limit());
+            let requeue = if is_excused { Nack::Release } else { self.catalog.requeue_nack(&taken.consumer) };
             return self.end_unsettled(taken, tags, [Ending::Lapse(&requeue), Ending::Lapse(&Nack::Release)], emit);
         }
         let consumer = &mut taken.consumer;

@@ -11,6 +11,7 @@ mod compaction;
 mod connections;
 mod continuations;
 mod declined;
+mod default_limit;
 mod delayed;
 mod dependencies;
 mod dispatch;

@@ -12,6 +12,7 @@
 //! Nothing but the end of its lease removes a leased message. Otherwise the next message with its key could start while
 //! the consumer is still working on it.
 
+use restante_proto::limits::HIGH_PRIORITY_WEIGHT;
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
@@ -63,6 +64,13 @@ impl Logs<'_> {
                     return self.lane_of(key, priority, offsets);
                 }
                 self.declined_lane(key, priority, builds)?
+            }
+            // A high priority counts as the highest native one, so that groups still take turns.
+            Some(&Annotation { rank: 1.., group, .. }) if self.catalog.queue(key)?.has_two_priorities() => {
+                match group {
+                    0 => Lane::Plain(PRIORITY_MAX),
+                    _ => Lane::Group(PRIORITY_MAX, group),
+                }
             }
             // Ranks take no turns, so the lowest lane is always served first, and the plain one last.
             Some(&Annotation { rank: rank @ 1.., .. }) => Lane::Group(priority, GROUP_MAX - u64::from(rank)),
@@ -190,26 +198,42 @@ impl Logs<'_> {
         if with_suspects && let Some(offsets) = self.ready_set(key, Lane::Suspects)?.first()? {
             return Ok((Lane::Suspects, offsets));
         }
-        for priority in (0..=PRIORITY_MAX).rev() {
+        let first = self.first_up_to(key, PRIORITY_MAX)?;
+        let (lane, offsets) = first.ok_or_else(|| inconsistent("a queue has fewer ready messages than it counts"))?;
+        if let Lane::Plain(PRIORITY_MAX) | Lane::Group(PRIORITY_MAX, _) = lane
+            && self.catalog.queue(key)?.has_two_priorities()
+            && let Some((normal_lane, normal)) = self.first_up_to(key, PRIORITY_MAX - 1)?
+        {
+            let is_normal_turn = self.rule_state(key)?.leases_in_round == HIGH_PRIORITY_WEIGHT;
+            let (lane, offset) = match is_normal_turn && normal.start < offsets.start {
+                true => (normal_lane, normal.start),
+                false => (lane, offsets.start),
+            };
+            return Ok((lane, offset..offset + 1));
+        }
+        Ok((lane, offsets))
+    }
+
+    /// Like [`Self::first_ready`], among the ordinary messages with a priority of at most `highest`.
+    fn first_up_to(&mut self, key: u32, highest: u8) -> io::Result<Option<(Lane, Range<u64>)>> {
+        for priority in (0..=highest).rev() {
             let Groups { ready, last_served } = *self.groups_mut(key, priority)?;
             if ready > 0
-                && let Some(found) = self.first_of_groups(key, priority, last_served.saturating_add(1))?
+                && let found @ Some(_) = self.first_of_groups(key, priority, last_served.saturating_add(1))?
             {
                 return Ok(found);
             }
             if let Some(offsets) = self.ready_set(key, Lane::Plain(priority))?.first()? {
-                return Ok((
-                    Lane::Plain(priority),
-                    offsets.start..if ready > 0 { offsets.start + 1 } else { offsets.end },
-                ));
+                let end = if ready > 0 { offsets.start + 1 } else { offsets.end };
+                return Ok(Some((Lane::Plain(priority), offsets.start..end)));
             }
             if ready > 0
-                && let Some(found) = self.first_of_groups(key, priority, 1)?
+                && let found @ Some(_) = self.first_of_groups(key, priority, 1)?
             {
                 return Ok(found);
             }
         }
-        Err(inconsistent("a queue has fewer ready messages than it counts"))
+        Ok(None)
     }
 
     /// The first ready message of the first group from `group` on that has one.
@@ -225,8 +249,12 @@ impl Logs<'_> {
             .map(|([_, lane, offset], _)| (Lane::Group(priority, lane & GROUP_MAX), offset..offset.saturating_add(1))))
     }
 
-    /// Records that a lane has had its turn.
-    pub(super) fn end_turn(&mut self, key: u32, lane: Lane) -> io::Result<()> {
+    /// Records that a lane has had its turn, in which `count` messages were leased.
+    pub(super) fn end_turn(&mut self, key: u32, lane: Lane, count: u64) -> io::Result<()> {
+        if matches!(lane, Lane::Plain(_) | Lane::Group(..)) && self.catalog.queue(key)?.has_two_priorities() {
+            let leases = &mut self.rule_state(key)?.leases_in_round;
+            *leases = (*leases + count) % (HIGH_PRIORITY_WEIGHT + 1);
+        }
         match lane {
             Lane::Group(..) if self.catalog.queue(key)?.has_ranks() => {}
             Lane::Plain(priority) => self.groups_mut(key, priority)?.last_served = 0,

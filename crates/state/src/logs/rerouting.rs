@@ -115,6 +115,44 @@ impl Logs<'_> {
         Ok(())
     }
 
+    /// Whether the dead-letter exchange of the queue at `key` leads anywhere for a message that exceeds its delivery limit now.
+    pub(super) fn has_letter_target(&mut self, key: u32, message: &Located) -> io::Result<bool> {
+        if self.catalog.destinations.get(key).dead_letter_exchange().is_none() {
+            return Ok(false);
+        }
+        let turn = self.turn(Task::Reroute, key);
+        let (head, _) = self.read_head(message, turn)?;
+        let queue = self.catalog.destinations.get(key);
+        let run = self.index.run_of(message)?;
+        let earlier = queue.history(self.index, message.first)?.and_then(|history| history.rerouted);
+        let mut route = earlier.map_or_else(|| first_route(Envelope::of(&head), run.topic(), &queue.name), |it| *it);
+        add_death(&mut route, queue, DeathReason::DeliveryLimit, self.catalog.utc);
+        let sender = run.origin.map(|origin| origin.sender);
+        let found = router::for_dead_letter(self.catalog, queue.namespace, &route, (sender, &head)).unwrap_or_default();
+        self.budget.spend_units(turn, found.units);
+        let may_enter = |target: &Target| !is_cycle(&route.deaths, &self.catalog.destinations.get(target.key).name);
+        Ok(found.targets.iter().any(|target| target.policy.is_some() && may_enter(target)))
+    }
+
+    /// Ends a dead letter that no queue takes. One that has only exceeded the default delivery limit returns to the back of its queue,
+    /// because its route has changed since.
+    fn end_unrouted(&mut self, key: u32, number: u64, is_counted: bool, emit: EffectSink<'_>) -> io::Result<()> {
+        let queue = self.catalog.destinations.get(key);
+        let log = queue.log_id();
+        let letter = self.index.jobs.letters.get([log.0, number])?.map(|it| it.into_owned());
+        let Some(letter) = letter.filter(|it| it.reason == DeathReason::DeliveryLimit && queue.has_default_limit())
+        else {
+            if is_counted {
+                self.count_unroutable(queue.namespace, 1);
+            }
+            return self.release_letter(log, number);
+        };
+        let load = Load { bytes: self.index.content_bytes(letter.span)?, ..Load::default() };
+        self.index.add_copies(letter.span, 1)?;
+        self.release_letter(log, number)?;
+        self.append_letter(key, &letter, (load, Verdict::Deliver), emit)
+    }
+
     /// Whether the queue at `key` has dead letters to route, or may have expired messages that are yet to become such.
     pub(crate) fn has_dead_letters_left(&mut self, key: u32) -> io::Result<bool> {
         let queue = self.catalog.destinations.get(key);
@@ -198,8 +236,7 @@ impl Logs<'_> {
         let log = queue.log_id();
         let namespace = queue.namespace;
         if queue.dead_letter_exchange().is_none() {
-            self.count_unroutable(namespace, 1);
-            return self.release_letter(log, number).map(|()| true);
+            return self.end_unrouted(key, number, true, emit).map(|()| true);
         }
         let letter = self.index.jobs.letters.get([log.0, number])?;
         let mut letter = letter.ok_or_else(|| inconsistent("a dead letter is missing"))?.into_owned();
@@ -215,8 +252,7 @@ impl Logs<'_> {
         let route = Rerouted::clone(route);
 
         let Some(found) = router::for_dead_letter(self.catalog, namespace, &route, (sender, &head)) else {
-            self.count_unroutable(namespace, 1);
-            return self.release_letter(log, number).map(|()| true);
+            return self.end_unrouted(key, number, true, emit).map(|()| true);
         };
         self.budget.spend_units(turn, found.units + found.targets.len() as u64);
         let needs = Needs {
@@ -236,11 +272,12 @@ impl Logs<'_> {
 
         self.catalog.count_routed(namespace, &route.exchange, 1, found.is_unroutable());
         // This includes a dead letter whose only targets would close a cycle.
-        if delivered.is_empty() && parked.is_empty() && missed.skipped.is_empty() && found.omitted == 0 {
-            self.count_unroutable(namespace, 1);
+        if delivered.is_empty() && parked.is_empty() {
+            self.end_unrouted(key, number, missed.skipped.is_empty() && found.omitted == 0, emit)?;
+        } else {
+            self.index.add_copies(letter.span, (delivered.len() + parked.len()) as u32)?;
+            self.release_letter(log, number)?;
         }
-        self.index.add_copies(letter.span, (delivered.len() + parked.len()) as u32)?;
-        self.release_letter(log, number)?;
         self.count_skipped(&Route { omitted: found.omitted, ..missed }, 1, emit);
         for (target, needs) in parked {
             self.park(key, number, target, ParkedLetter { letter: letter.clone(), needs })?;

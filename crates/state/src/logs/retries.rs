@@ -180,6 +180,12 @@ impl Logs<'_> {
         emit: EffectSink<'_>,
     ) -> io::Result<LeaseStatus> {
         self.note_failure(key, found.first)?;
+        if is_last && self.must_start_over(key, &found)? {
+            if let Some(delay_ms) = self.start_over(key, &found)? {
+                self.return_to_queue(key, found, delay_ms)?;
+            }
+            return Ok(LeaseStatus::Retrying);
+        }
         if is_last && self.can_dead_letter(key, self.index.bytes_of(&found)?) {
             return self.dead_letter(key, found, emit).map(|()| LeaseStatus::DeadLettered);
         }

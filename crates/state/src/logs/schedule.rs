@@ -24,9 +24,6 @@ impl Logs<'_> {
     }
 
     pub(super) fn change_reservation(&mut self, delayed: &Delayed, by: i32) -> io::Result<()> {
-        let (DelayedTo::Log(log)
-        | DelayedTo::Subscribers { sender: log, .. }
-        | DelayedTo::LastValue { sender: log, .. }) = delayed.to;
         let bytes = self.index.content_bytes(delayed.span)? as u32;
         if let Some(owner) = delayed.owner {
             let counted = delayed.to.namespace().map_or(0, |_| counted_bytes(1, bytes.into()));
@@ -41,6 +38,15 @@ impl Logs<'_> {
                 }
             });
         }
+        let log = match delayed.to {
+            DelayedTo::Exchange { exchange, .. } => {
+                self.catalog.count_delayed(exchange, by.into());
+                return Ok(());
+            }
+            DelayedTo::Log(log)
+            | DelayedTo::Subscribers { sender: log, .. }
+            | DelayedTo::LastValue { sender: log, .. } => log,
+        };
         let Some(key) = self.catalog.owner_of(log) else { return Ok(()) };
         let destination = self.catalog.destination_mut(key);
         if delayed.to.namespace().is_some() {
@@ -125,6 +131,9 @@ impl Logs<'_> {
                     let kind = if to.role == Role::Queue { Kind::Queue } else { Kind::Client };
                     to.is_reply_inbox() || grants.allows(Action::Send, kind, &to.name)
                 })
+            }
+            DelayedTo::Exchange { exchange, .. } => {
+                self.catalog.exchanges.exchange(exchange).is_some_and(|it| grants.may_publish(&it.name, ""))
             }
             _ => {
                 let run = self.index.runs.get(delayed.span.run)?;

@@ -54,6 +54,8 @@ pub(crate) struct EntryWork {
     pub has_stopped_sweep: bool,
     /// Whether a connection has ended, so that its leases are due.
     pub has_ended_connection: bool,
+    /// The steps that it has taken to match names against the patterns of policies.
+    pub matching_steps: u64,
     /// Calls of `Logs::spare_id`.
     spare_ids: u16,
     /// The bytes that direct sends in this namespace can add before any storage limit needs a check. Whatever else may

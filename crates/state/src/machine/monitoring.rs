@@ -173,6 +173,12 @@ impl StateMachine {
         name.is_empty() || self.catalog.exchanges.find(namespace, name).is_some()
     }
 
+    /// The `x-consumer-timeout` of a declared queue in milliseconds, from its overrides, its declaration or its policy.
+    pub fn consumer_timeout_ms(&self, namespace: NamespaceId, name: &str) -> Option<u64> {
+        let queue = self.catalog.destinations.get(self.catalog.destinations.queue_key(namespace, name)?);
+        queue.declared()?.layers(queue.policy()).consumer_timeout_ms()
+    }
+
     /// Whether an equal declaration of a queue or an exchange would let its dead-letter or alternate exchange act for `actor` too.
     pub fn lacks_declarer(&self, actor: &Actor, of: &BindingTarget) -> bool {
         let catalog = &self.catalog;

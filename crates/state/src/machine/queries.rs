@@ -188,6 +188,7 @@ impl StateMachine {
             .into_iter()
             .chain(self.index.timers.next_due(now, self.catalog.quotas.idempotency_window_ms))
             .chain(self.catalog.next_queue_check().map(|(due, _)| due))
+            .chain(self.catalog.access.applying_policies.first().map(|_| self.catalog.time))
             .chain(self.catalog.consumers.next_due().map(|(due, _)| due))
             .chain(self.catalog.sessions.next_due().map(|(due, _)| due).filter(|due| *due <= self.expiry_time(*due)))
             .min()

@@ -1,6 +1,7 @@
 //! Describes connections, and queues as their clients see them.
 
 use restante_proto::request::query::Page;
+use restante_proto::routing::layers::changed_by_settings;
 use restante_proto::routing::{ConnectionId, ConnectionInfo, DeclaredQueueInfo};
 use restante_proto::security::ownership::SharedObject;
 use restante_proto::security::permission::{Action, Grants, Kind, Permission};
@@ -62,6 +63,12 @@ impl Reader<'_> {
             waiting_dead_letters: queue.declared().map_or(0, |it| it.held_letters()),
             route_owners: self.catalog.owners_of(namespace, &SharedObject::DeadLetterExchange(queue.name.clone())),
             waiting_for: waiting_for.collect(),
+            policy: queue.policy().cloned(),
+            has_quorum_defaults: queue.declared().is_some_and(|it| it.rules.has_quorum_defaults),
+            default_type: self.catalog.policies(namespace).map(|it| it.default_queue_type).unwrap_or_default(),
+            changed_settings: (queue.declared().zip(queue.queue()))
+                .map(|(declared, it)| changed_by_settings(&declared.rules, &it.settings))
+                .unwrap_or_default(),
         })
     }
 }

@@ -276,6 +276,8 @@ fn scheduled<'a>(
                     let owner = reader.catalog.owner_of(log).map(|key| reader.catalog.destinations.get(key));
                     owner.filter(|owner| step.shows(grants, owner)).map(Destination::address)
                 }
+                // An exchange only shows the number of its messages.
+                DelayedTo::Exchange { .. } => None,
                 to if to.namespace() != Some(namespace) => None,
                 DelayedTo::Subscribers { .. } | DelayedTo::LastValue { .. } => {
                     let run = reader.index.runs.get(delayed.span.run)?;

@@ -11,6 +11,7 @@ pub(crate) mod overdue;
 pub(crate) mod overview;
 mod ownership;
 mod pages;
+mod policies;
 mod routing;
 pub(crate) mod scan;
 pub(crate) mod schedules;

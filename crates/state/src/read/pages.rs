@@ -273,6 +273,7 @@ impl<'a> Reader<'a> {
             wants_receipt: run.wants_receipt() && found.span.copy == CopyKind::Sent,
             tag: Tag(0),
             default_task: None,
+            was_delayed: run.extra.as_ref().is_some_and(|extra| extra.due.is_some()),
             visible_since: run.visible_since(),
             expires_at: run.expiry_of(found.span).map(|deadline| deadline.to_elapsed(self.catalog.stamp())),
         });
@@ -313,6 +314,7 @@ impl<'a> Reader<'a> {
             wants_receipt: false,
             tag: Tag(0),
             default_task: None,
+            was_delayed: false,
             visible_since: timestamp,
             expires_at: expires_at.map(|deadline| deadline.to_elapsed(self.catalog.stamp())),
         });

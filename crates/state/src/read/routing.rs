@@ -1,6 +1,8 @@
 //! Dispatches [`RoutingQuery`]s, and describes exchanges and bindings.
 
+use restante_proto::limits::MATCHING_STEPS_PER_UNIT;
 use restante_proto::request::query::Page;
+use restante_proto::routing::{AppliedPolicy, PolicySubject};
 use restante_proto::routing::{Binding, BindingInfo, BindingTarget, ExchangeInfo, RoutingAnswer, RoutingQuery};
 use restante_proto::security::ownership::SharedObject;
 use restante_proto::security::permission::{Action, Grants, Kind};
@@ -38,6 +40,11 @@ pub(super) fn answer<'a>(grants: &'a Grants, query: &'a RoutingQuery, max_bytes:
             lookup(move |reader| RoutingAnswer::Queue(reader.declared_queue_info(grants, name)))
         }
         RoutingQuery::DryRun(request) => dry_run::scan(grants, request).map(RoutingAnswer::DryRun),
+        RoutingQuery::Policies => lookup(move |reader| RoutingAnswer::Policies(reader.policy_list(namespace))),
+        RoutingQuery::PolicyEffects { name, policy, after, limit } => {
+            super::policies::effects(namespace, (name, policy.as_deref()), after, *limit)
+                .map(|page| RoutingAnswer::PolicyEffects(page.items, page.more))
+        }
         RoutingQuery::Connections { after, limit } => {
             connections::list(grants, *after, *limit).map(|page| RoutingAnswer::Connections(page.items, page.more))
         }
@@ -60,7 +67,8 @@ fn exchanges<'a>(grants: &'a Grants, after: &Option<Name>, limit: u32) -> Scan<'
         let next = |after: &str| reader.catalog.exchanges.name_after(namespace, after);
         let names = std::iter::successors(next(page.after().as_deref().unwrap_or("")), |name| next(name));
         page.fill(step, names.map(|name| (name.clone(), name)), |name, step| {
-            step.spend(2 + grants.check_units(&name));
+            let matching = reader.catalog.policies(namespace).map_or(0, |it| it.steps(&name, PolicySubject::Exchange));
+            step.spend(2 + grants.check_units(&name) + matching / MATCHING_STEPS_PER_UNIT);
             Ok(reader.exchange_info(namespace, &name).filter(|_| grants.allows(Action::Monitor, Kind::Exchange, &name)))
         })
     })
@@ -131,6 +139,12 @@ impl Reader<'_> {
             bindings: self.catalog.exchanges.count(BindingList::From(exchange.id)),
             published: traffic.published,
             unroutable: traffic.unroutable,
+            policy: self
+                .catalog
+                .policies(namespace)
+                .and_then(|it| it.find(name, PolicySubject::Exchange))
+                .map(AppliedPolicy::from),
+            delayed: exchange.stored.map_or(0, |it| it.delayed),
         })
     }
 

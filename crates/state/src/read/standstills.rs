@@ -368,7 +368,9 @@ impl Examiner<'_, '_> {
         if let Some(message) = &looping {
             let deliveries = of.history(index, message.first)?.map_or(0, |history| history.deliveries);
             let age_ms = self.now.0.saturating_sub(of.entered_at(index, message)?.0);
-            failures = failures.or((age_ms >= STANDSTILL_MS).then_some((deliveries.into(), age_ms)));
+            let exhausted_at = of.observed.setbacks.as_ref().and_then(|it| it.exhausted_at);
+            let is_certain = age_ms >= STANDSTILL_MS || exhausted_at.is_some_and(|at| self.is_recent(at));
+            failures = failures.or(is_certain.then_some((deliveries.into(), age_ms)));
         }
         if let Some((count, duration_ms)) = failures {
             let root = looping.or(example).map(|message| self.describe_message(of, &message)).transpose()?;

@@ -142,6 +142,8 @@ pub struct PendingRun {
     pub tag: Tag,
     /// In such a result, the task that the consumer is to run for the messages that name none.
     pub default_task: Option<Name>,
+    /// Whether the message was stored with a delay.
+    pub was_delayed: bool,
 }
 
 /// The location of message contents.

@@ -8,7 +8,7 @@ use amq_protocol::types::{AMQPValue, FieldTable, ShortString};
 use restante_model::Stored;
 use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::request::command::decode_content;
-use restante_proto::routing::headers::{Envelope, table};
+use restante_proto::routing::headers::{DELAY, Envelope, table};
 use restante_proto::routing::{Death, Value, is_reply_queue};
 
 use crate::checkers::messages::sends::Sent;
@@ -95,7 +95,11 @@ pub(super) fn shows(seen: &Message, queue: &str, stored: &Stored, published: Opt
         kept.retain(|name, _| name.as_str() != "CC" || rerouted.is_none_or(|it| it.has_copies));
         expected.properties = expected.properties.with_headers(kept.into());
         let expiration = published.properties.expiration().as_ref().filter(|_| rerouted.is_none());
-        lasting(&expected) == lasting(seen) && expiration == seen.properties.expiration().as_ref()
+        let sign = if stored.message.due > stored.message.timestamp { -1 } else { 1 };
+        let delay = headers(published).get(DELAY).and_then(AMQPValue::as_long_long_int).map(|it| sign * it);
+        shown.get(DELAY).and_then(AMQPValue::as_long_long_int) == delay
+            && lasting(&expected) == lasting(seen)
+            && expiration == seen.properties.expiration().as_ref()
     };
     route == (seen.exchange.as_str(), seen.key.as_str())
         // A dead letter may be a delivery receipt, which has no headers or payload to decode.

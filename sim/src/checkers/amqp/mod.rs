@@ -2,6 +2,8 @@
 //!
 //! The model decides what a command does. A client names its connection after its call, and each command names its
 //! connection, so nothing has to be guessed.
+//!
+//! A publish or a settlement in a transaction counts as sent with its `tx.commit`, and as never sent without one.
 
 mod closing;
 mod deliveries;
@@ -55,6 +57,8 @@ struct Socket<'a> {
     record: &'a Record<'a>,
     server: &'a str,
     sent: Vec<Asked<'a>>,
+    /// The publishes and settlements of its transactions that were rolled back or are still open.
+    uncommitted: Vec<Asked<'a>>,
     received: Vec<(Moment, ChannelId, &'a Response)>,
     /// When the client closed it or died.
     closed: Moment,
@@ -106,12 +110,23 @@ fn sockets<'a>(audit: &'a Audit<'a>) -> BTreeMap<CallId, Socket<'a>> {
             let server = Default::default();
             let sent = Default::default();
             let received = Default::default();
-            Socket { audit, record, server, sent, received, closed: record.released, hangup: None, commands }
+            let uncommitted = Default::default();
+            Socket {
+                audit,
+                record,
+                server,
+                sent,
+                uncommitted,
+                received,
+                closed: record.released,
+                hangup: None,
+                commands,
+            }
         });
         match &**event {
             Event::Opened(server) => socket.server = server,
             Event::Sent(channel, request) => {
-                socket.sent.push(Asked { channel: *channel, request, sent: now, answer: None, end: audit.end });
+                socket.add(Asked { channel: *channel, request, sent: now, answer: None, end: audit.end });
             }
             Event::Received(channel, response) => {
                 socket.received.push((now, *channel, response));
@@ -132,7 +147,25 @@ fn sockets<'a>(audit: &'a Audit<'a>) -> BTreeMap<CallId, Socket<'a>> {
     sockets
 }
 
-impl Socket<'_> {
+impl<'a> Socket<'a> {
+    fn add(&mut self, asked: Asked<'a>) {
+        let last = |wanted| self.sent.iter().rfind(|it| it.channel == asked.channel && *it.request == wanted);
+        let Some(selected) = last(Request::SelectTransactions) else { return self.sent.push(asked) };
+        if !asked.request.is_synchronous() {
+            return self.uncommitted.push(asked);
+        }
+        if *asked.request == Request::Commit {
+            let start = last(Request::Rollback).unwrap_or(selected).sent;
+            let held = self.uncommitted.extract_if(.., |it| it.channel == asked.channel && it.sent > start);
+            self.sent.extend(held.map(|it| Asked { sent: Moment { order: it.sent.order, ..asked.sent }, ..it }));
+        }
+        self.sent.push(asked);
+    }
+
+    fn has_transactions(&self, channel: ChannelId) -> bool {
+        self.sent.iter().any(|it| it.channel == channel && *it.request == Request::SelectTransactions)
+    }
+
     fn violation(&self, guarantee: Guarantee, at: Duration, rule: &str, what: &dyn Debug) -> Violation {
         let Record { id, process, .. } = self.record;
         let what = brief(what);
@@ -161,7 +194,8 @@ impl Socket<'_> {
 
     /// The first answer by which the server says that the publish or the settlement `asked` is committed.
     fn committed_by(&self, asked: &Asked<'_>) -> Option<Moment> {
-        let mut later = self.sent.iter().filter(|it| it.sent > asked.sent && [0, asked.channel].contains(&it.channel));
+        let following = self.sent.iter().skip_while(|it| it.sent != asked.sent).skip(1);
+        let mut later = following.filter(|it| [0, asked.channel].contains(&it.channel));
         let at = later.find(|it| it.has_succeeded())?.end;
         self.failed_at(asked.channel).is_none_or(|failed| at < failed).then_some(at)
     }

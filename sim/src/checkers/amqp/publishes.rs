@@ -76,7 +76,7 @@ impl<'a> Connection<'a> {
         let mut sends = later.flat_map(Sent::all_of).filter(|sent| !sent.is_duplicate);
         let overtaken = sends.find_map(|sent| {
             let label = Label::of_content(&sent.content);
-            socket.sent.iter().take_while(|it| it.sent < asked.sent).find(|it| {
+            socket.sent.iter().take_while(|it| it.sent != asked.sent).find(|it| {
                 matches!(it.request, Request::Publish { message, .. } if Label::of(&message.body) == label)
                     && (it.channel == asked.channel || !self.has_confirms(it.channel))
             })
@@ -94,6 +94,7 @@ impl<'a> Connection<'a> {
             let at = sent.logged.at;
             let is_asked = socket.sent.iter().any(|it| {
                 matches!(it.request, Request::Publish { message, .. } if Label::of(&message.body) == label && messages::is_sent_as(message, &sent))
+                    && it.sent.applied < sent.logged.state
             });
             socket.require_cause(is_asked, sent.logged, "a send in the log is not what an AMQP client published")?;
             socket.require(
@@ -110,11 +111,11 @@ impl<'a> Connection<'a> {
         })
     }
 
-    fn is_denied(&self, Publish { asked, message, .. }: &Publish<'_>, by: Moment) -> bool {
+    fn is_denied(&self, message: &Message, since: Moment, by: Moment) -> bool {
         let needs = Vec::from_iter(messages::keys(message).into_iter().flat_map(|key| {
             needs::message(&Target::Exchange(&message.exchange), &encode_content(&vec![(ROUTING_KEY.into(), key)], &[]))
         }));
-        is_denied(self.audit, self.socket.record.id, &needs, asked.sent, by.at)
+        is_denied(self.audit, self.socket.record.id, &needs, since, by.at)
     }
 
     fn check_commits(&self, publishes: &[Publish<'_>]) -> Checked {
@@ -127,11 +128,14 @@ impl<'a> Connection<'a> {
                     socket.require(next <= *position, Ordered, sent.logged.at, rule, message)?;
                     next = *position;
                 }
-                None if self.is_denied(publish, self.audit.end) => {}
+                None if self.is_denied(message, asked.sent, self.audit.end) => {}
                 None => next = usize::MAX,
             }
             if let Some(at) = socket.committed_by(asked) {
-                let is_done = !matches!(publish.disposition(at), None | Some(Disposition::Failed(_)));
+                let is_done = match publish.disposition(at) {
+                    None | Some(Disposition::Failed(_)) => false,
+                    Some(disposition) => disposition != Disposition::Nacked || !socket.has_transactions(asked.channel),
+                };
                 socket.require(is_done, Durable, at.at, "an answer has overtaken an earlier publish", message)?;
             }
             let end = socket.failed_at(asked.channel).unwrap_or(socket.closed).at;
@@ -195,15 +199,26 @@ impl<'a> Connection<'a> {
         let mut codes = BTreeSet::new();
         let cancel = Response::Cancelled(DIRECT_REPLY.to_owned());
         let has_lost_replies = self.socket.received.iter().any(|it| (it.1, it.2) == (channel, &cancel));
+        let has_transactions = self.socket.has_transactions(channel);
+        // A server checks a publish when it arrives, which in a transaction is before the commit.
+        let opened = self.socket.sent.iter().find(|it| it.channel == channel).filter(|_| has_transactions);
+        let mut publishes = self.publishes(channel);
+        publishes.extend(self.socket.uncommitted.iter().filter(|it| it.channel == channel).filter_map(|asked| {
+            let Request::Publish { message, mandatory } = asked.request else { return None };
+            Some(Publish { asked, message, is_mandatory: *mandatory, sent: None })
+        }));
         for publish @ Publish { asked, message, .. } in
-            self.publishes(channel).iter().filter(|it| it.asked.sent.at <= at.at)
+            publishes.iter().filter(|it| has_transactions || it.asked.sent.at <= at.at)
         {
+            let since = opened.unwrap_or(asked).sent;
             if let Some(Disposition::Failed(code)) = publish.disposition(at) {
                 codes.insert(code);
+            } else if has_transactions && publish.disposition(at) == Some(Disposition::Nacked) {
+                codes.insert(406);
             } else if publish.sent.is_none() {
                 let is_too_large = message.body.len() as u64 > self.audit.plan.mix.max_payload;
-                codes.extend(self.is_denied(publish, at).then_some(403));
-                codes.extend(self.lacks_exchange(&message.exchange, asked.sent, at).then_some(404));
+                codes.extend(self.is_denied(message, since, at).then_some(403));
+                codes.extend(self.lacks_exchange(&message.exchange, since, at).then_some(404));
                 codes.extend((is_too_large || has_lost_replies).then_some(406));
             }
         }

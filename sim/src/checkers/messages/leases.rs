@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use restante_model::{Cause, Ending, Event, Model, Removal, Slot, Status, Step, Stop, Stored};
+use restante_proto::limits::PRIORITY_MAX;
 use restante_proto::messaging::sharing::Address;
 use restante_proto::queue::controls::PauseTarget;
 use restante_proto::queue::{Nack, QueueSettings, Settlement};
@@ -338,10 +339,14 @@ impl<'a> Queue<'a> {
     }
 
     /// A lease passes no ready message with a higher priority, and no older one of its priority and group. Within a priority, a
-    /// ready message waits for at most one turn of each other group before its own group has one.
+    /// ready message waits for at most one turn of each other group before its own group has one. In a quorum queue, an
+    /// older message may pass those of the high priority, as often as the model allows.
     fn check_order(&mut self, context: Context<'_>, queue: Id, leased: Offset) -> Verdict {
         let own = self.messages[&leased].stored;
-        let priority = |stored: &Stored| (stored.message.priority, stored.rank);
+        let priority = |stored: &Stored| (stored.lease_priority(), stored.rank);
+        let states = [context.before, context.after];
+        let has_two_priorities =
+            states.iter().any(|it| it.destinations.get(&queue).is_some_and(|it| it.has_two_priorities()));
         let in_step = context.leased(queue);
         for (offset, other) in &mut self.messages {
             let is_ready =
@@ -349,7 +354,9 @@ impl<'a> Queue<'a> {
             let is_peer = priority(other.stored) == priority(own);
             // Groups take no turns in a queue with AMQP priorities.
             let is_of_group = other.stored.group == own.group || own.rank.is_some();
-            let goes_first = priority(other.stored) > priority(own) || (is_peer && is_of_group && *offset < leased);
+            let may_yield = has_two_priorities && other.stored.lease_priority() == PRIORITY_MAX && leased < *offset;
+            let goes_first =
+                (priority(other.stored) > priority(own) && !may_yield) || (is_peer && is_of_group && *offset < leased);
             ensure(!is_ready || !goes_first, || (Ordered, "a lease has overtaken a ready message"))?;
             if is_peer && is_ready && !is_of_group {
                 ensure(other.passed_by.insert(own.group), || (Ordered, "a group had two turns while another waited"))?;

@@ -279,7 +279,7 @@ impl<'a> Pair<'a> {
         };
         let unsendable = if held.is_leased { Duty::DeadLetter } else { Duty::Discard };
         let Some(topic) = address.as_ref().and_then(topic_of) else { return vec![unsendable, Duty::Claim] };
-        let (mut headers, payload) = decode_content(&message.content).unwrap_or_default();
+        let (mut headers, payload) = decode_content(&message.shown_content()).unwrap_or_default();
         // No client may see the keys of `BCC`.
         headers.retain(|(name, _)| name != COPY_KEY);
         let mut publish = publish_of(topic, &headers, payload);

@@ -1,6 +1,6 @@
 //! Translates requests into AMQP methods, and methods into responses.
 
-use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, connection, exchange, queue};
+use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, connection, exchange, queue, tx};
 use amq_protocol::types::{AMQPValue, FieldTable, ShortString};
 use restante_proto::routing::{Arguments, Binding, BindingTarget, GENERATED_QUEUE_PREFIX, RoutingChange, Value};
 use restante_proto::security::auth::Credentials;
@@ -73,6 +73,9 @@ pub(super) fn of_request(channel: u16, request: &Request) -> AMQPClass {
     match *request {
         Request::Open => method!(Channel channel::Open {}),
         Request::SelectConfirms => method!(Confirm confirm::Select {}),
+        Request::SelectTransactions => method!(Tx tx::Select {}),
+        Request::Commit => method!(Tx tx::Commit {}),
+        Request::Rollback => method!(Tx tx::Rollback {}),
         Request::Qos(prefetch_count) => method!(Basic basic::Qos { prefetch_count, }),
         Request::Change(ref change) => of_change(change),
         Request::FindQueue(ref name) => method!(Queue queue::Declare { queue: short(name), passive: true, }),
@@ -110,11 +113,11 @@ fn of_change(change: &RoutingChange) -> AMQPClass {
     match change {
         RoutingChange::DeclareExchange { name, declaration } => method!(Exchange exchange::Declare {
             exchange: short(name),
-            kind: short(declaration.kind.name()),
+            kind: short(declaration.type_name()),
             durable: declaration.durable,
             auto_delete: declaration.auto_delete,
             internal: declaration.internal,
-            arguments: table(declaration.alternate.as_deref().map(|name| ("alternate-exchange", text(name)))),
+            arguments: arguments(&declaration.arguments()),
         }),
         RoutingChange::DeleteExchange { name, if_unused } => {
             method!(Exchange exchange::Delete { exchange: short(name), if_unused: *if_unused, })
@@ -158,7 +161,7 @@ fn of_binding(binding: &Binding, binds: bool) -> AMQPClass {
 
 /// The response that `method` starts, or `None` if a server must not send it. Its message has no content yet.
 pub(super) fn response(method: &AMQPClass) -> Option<Response> {
-    use AMQPClass::{Basic, Channel, Confirm, Connection, Exchange, Queue};
+    use AMQPClass::{Basic, Channel, Confirm, Connection, Exchange, Queue, Tx};
     use {basic::AMQPMethod as B, connection::AMQPMethod as C, exchange::AMQPMethod as E, queue::AMQPMethod as Q};
 
     let message = |exchange: &ShortString, key: &ShortString| {
@@ -170,7 +173,8 @@ pub(super) fn response(method: &AMQPClass) -> Option<Response> {
         | Confirm(confirm::AMQPMethod::SelectOk(_))
         | Connection(C::OpenOk(_) | C::CloseOk(_))
         | Exchange(E::DeclareOk(_) | E::DeleteOk(_) | E::BindOk(_) | E::UnbindOk(_))
-        | Queue(Q::BindOk(_) | Q::UnbindOk(_)) => Response::Ok,
+        | Queue(Q::BindOk(_) | Q::UnbindOk(_))
+        | Tx(tx::AMQPMethod::SelectOk(_) | tx::AMQPMethod::CommitOk(_) | tx::AMQPMethod::RollbackOk(_)) => Response::Ok,
         Queue(Q::DeclareOk(it)) => {
             Response::Queue { name: it.queue.to_string(), messages: it.message_count, consumers: it.consumer_count }
         }

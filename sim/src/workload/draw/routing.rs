@@ -6,10 +6,11 @@ use restante_model::Role;
 use restante_proto::messaging::sharing::SendOptions;
 use restante_proto::request::query::{Answer, Query};
 use restante_proto::routing::dry_run::{DryRunRequest, DryRunSource};
-use restante_proto::routing::headers::{EXCHANGE, ROUTING_KEY};
+use restante_proto::routing::headers::{DELAY, EXCHANGE, ROUTING_KEY};
+use restante_proto::routing::policy::QUEUE_KEYS;
 use restante_proto::routing::{
-    Arguments, Binding, BindingTarget, ConnectionId, ExchangeDeclaration, ExchangeKind, GENERATED_QUEUE_PREFIX,
-    QueueDeclaration, REPLY_QUEUE_PREFIX, RoutingAnswer, RoutingChange, RoutingQuery, Value,
+    Arguments, Binding, BindingTarget, ConnectionId, ExchangeDeclaration, ExchangeKind, GENERATED_QUEUE_PREFIX, Policy,
+    PolicyScope, QueueDeclaration, QueueType, REPLY_QUEUE_PREFIX, RoutingAnswer, RoutingChange, RoutingQuery, Value,
 };
 use restante_proto::routing::{TOPIC_EXCHANGE, WHEN_FULL};
 use restante_proto::security::auth::Actor;
@@ -26,6 +27,9 @@ pub(in crate::workload) const EXCHANGES: [&str; 3] = ["jobs", "ann", "retry é"]
 pub(in crate::workload) const DECLARED_QUEUES: [&str; 3] = ["jobs.work", "jobs.wait", "annual é"];
 const KEYS: [&str; 5] = ["eu", "eu", "eu.new", "us.new.1", ""];
 const PATTERNS: [&str; 4] = ["#", "eu.*", "#.new.#", "*"];
+const POLICIES: [&str; 3] = ["limits", "retry é", "all"];
+/// Regular expressions for the names of queues and exchanges.
+const NAME_PATTERNS: [&str; 5] = ["", "^jobs", r"\.w(ork|ait)$", "^ann", "é$"];
 
 impl Draw<'_> {
     /// Like [`Self::on`], for AMQP in a cluster that is upgraded.
@@ -92,6 +96,7 @@ impl Draw<'_> {
     pub(in crate::workload) fn routing_change(&mut self, connection: Option<ConnectionId>) -> RoutingChange {
         let operator = u32::from(connection.is_none());
         let deletion = 1 + self.on(Deletion);
+        let policies = operator * u32::from(self.has_policies());
         let queue = self.routed_queue(connection);
         let exchange = self.usually(&EXCHANGES, &["amq.topic", "amq.own"]);
         let missing = DECLARED_QUEUES.iter().filter(|queue| self.find(Role::Queue, queue).is_none()).count() as u32;
@@ -107,9 +112,33 @@ impl Draw<'_> {
             8 + 10 * missing => DeclareQueue { name: new_queue, declaration },
             operator => TouchQueue(queue),
             4 * operator => OverrideArguments { name: queue, overrides: self.queue_arguments() },
+            8 * policies => SetPolicy(self.policy()),
+            2 * policies => DeletePolicy(name(self.pick(&POLICIES))),
+            2 * policies => SetDefaultQueueType(self.pick(&[QueueType::Classic, QueueType::Quorum])),
             deletion => PurgeQueue(queue),
             deletion => DeleteQueue { name: queue, if_unused: self.chance(0.3), if_empty: self.chance(0.3) },
         })
+    }
+
+    /// Whether the cluster has policies and delayed exchanges.
+    fn has_policies(&self) -> bool {
+        self.model.feature_level >= FeatureLevel::V0_4
+    }
+
+    fn policy(&mut self) -> Policy {
+        let arguments = self.queue_arguments().into_iter();
+        let keys = arguments.map(|(argument, value)| (argument.trim_start_matches("x-").to_owned(), value));
+        let is_odd = self.is_odd();
+        let mut definition = Arguments::from_iter(keys.filter(|(key, _)| is_odd || QUEUE_KEYS.contains(&key.as_str())));
+        definition.extend(self.maybe(0.3, |it| ("alternate-exchange".to_owned(), text(&it.exchange()))));
+        Policy {
+            name: name(self.pick(&POLICIES)),
+            pattern: self.usually(&NAME_PATTERNS, &["("]).to_owned(),
+            scope: self.pick(&PolicyScope::ALL),
+            priority: self.pick(&[-1, 0, 0, 5]),
+            definition,
+            covers_undeclared: self.chance(0.1),
+        }
     }
 
     fn exchange_declaration(&mut self, exchange: &str) -> ExchangeDeclaration {
@@ -119,6 +148,7 @@ impl Draw<'_> {
             auto_delete: self.chance(0.2),
             internal: self.chance(0.08),
             alternate: self.maybe(0.3, Self::published_exchange),
+            is_delayed: self.has_policies() && self.chance(0.25),
         })
     }
 
@@ -176,7 +206,7 @@ impl Draw<'_> {
             self.maybe(0.5, |it| ("x-overflow", text(it.usually(&overflows, &["spill"])))),
             self.maybe(0.12, |_| ("x-single-active-consumer", Value::Bool(true))),
         ];
-        if self.chance(0.2) {
+        if self.chance(0.3) {
             all.push(Some(("x-queue-type", text("quorum"))));
             all.push(self.maybe(0.7, |it| ("x-delivery-limit", number(it.between(0..=2)))));
         } else {
@@ -192,6 +222,7 @@ impl Draw<'_> {
 
     pub(super) fn routing_query(&mut self, limit: u32) -> RoutingQuery {
         let binding = self.binding(None, 0.8);
+        let policy = self.policy();
         variant!(self, RoutingQuery {
             1 => Exchange(self.exchange()),
             1 => Exchanges { after: self.maybe(0.3, Self::exchange), limit },
@@ -203,6 +234,13 @@ impl Draw<'_> {
                 limit,
             },
             8 * u32::from(self.model.feature_level >= FeatureLevel::V0_4) => DryRun(self.dry_run()),
+            u32::from(self.has_policies()) => Policies,
+            2 * u32::from(self.has_policies()) => PolicyEffects {
+                name: policy.name.clone(),
+                policy: self.maybe(0.8, |_| Box::new(policy)),
+                after: self.maybe(0.2, |it| it.routed_queue(None)),
+                limit,
+            },
             2 => Queue(self.routed_queue(None)),
             1 => Connections {
                 after: self.maybe(0.3, |it| it.any(it.model.connections.keys().copied())).flatten(),
@@ -256,6 +294,12 @@ impl Draw<'_> {
                 5 => properties.with_delivery_mode(2).with_timestamp(1_700_000_000).with_message_id("é".into()),
                 _ => properties.with_headers(self.header_table(&exchange)),
             };
+        }
+        let is_delayed = !exchange.is_empty() && self.declaration_of(&exchange).is_some_and(|it| it.is_delayed);
+        if self.chance(if is_delayed { 0.8 } else { 0.02 }) {
+            let mut headers = properties.headers().clone().unwrap_or_default();
+            headers.insert(DELAY.into(), AMQPValue::LongLongInt(self.millis().clamp(1, u32::MAX.into()) as i64));
+            properties = properties.with_headers(headers);
         }
         Box::new(amqp::Message {
             key: self.routing_key(&exchange),

@@ -1,5 +1,7 @@
 //! Logins that name their namespace after their credentials, as AMQP does with its virtual host.
 
+use restante_proto::ErrorCode;
+use restante_proto::security::access::{ADMIN, IMPORTED_AMQP_ADMIN};
 use restante_proto::security::auth::{Credentials, DEFAULT_NAMESPACE};
 
 use crate::api::broker::Broker;
@@ -19,7 +21,8 @@ impl Broker {
                 .node()
                 .is_some_and(|node| node.replica.store.state_machine.lock().namespaces().nth(1).is_some())
         };
-        let is_ambiguous = || self.unqualified_user(presented).is_some() && has_namespaces();
+        let is_ambiguous =
+            || self.unqualified_user(presented).is_some() && has_namespaces() || self.means_imported_admin(presented);
         if is_ambiguous() {
             return Ok(None);
         }
@@ -49,7 +52,28 @@ impl Broker {
                 *user = qualified;
             }
         }
+        if self.means_imported_admin(&presented) {
+            let mut imported = presented.clone();
+            if let Some(Credentials::Password { user, .. }) = &mut imported.credentials {
+                IMPORTED_AMQP_ADMIN.clone_into(user);
+            }
+            // The cluster's own administrator keeps its login too.
+            match self.authenticate(imported).await {
+                Err(RequestError::Rejected(ErrorCode::Unauthenticated(_))) => {}
+                result => return result,
+            }
+        }
         self.authenticate(presented).await
+    }
+
+    /// Whether a password is presented for `admin`, and RabbitMQ's user of that name was imported.
+    fn means_imported_admin(&self, presented: &Presented) -> bool {
+        self.unqualified_user(presented).is_some_and(|user| user == ADMIN)
+            && self
+                .0
+                .process
+                .node()
+                .is_some_and(|it| it.replica.store.state_machine.lock().has_user(IMPORTED_AMQP_ADMIN))
     }
 
     /// The name beside a password, if it counts and does not include a namespace.

@@ -34,6 +34,7 @@ const declare = () =>
       { name: "durable", label: "Clients declare it as durable", type: "checkbox", advanced: true },
       { name: "auto_delete", label: "Delete it with its last binding", type: "checkbox", advanced: true },
       { name: "internal", label: "Accept messages only from other exchanges", type: "checkbox", advanced: true },
+      { name: "delayed", label: "Delay messages by their header x-delay", type: "checkbox", advanced: true },
     ],
     initial: { type: "direct", durable: true },
     confirm: "Create",
@@ -80,13 +81,15 @@ export function Exchange({ name }) {
   const resource = useResource(path`exchanges/${name}`);
   const mayDelete = useMay("manage", "exchange", name) && !name.startsWith("amq.");
   function content(exchange) {
-    const { type, durable, auto_delete, internal, alternate } = exchange;
-    const badges = [TYPES[type], !durable && "Transient", auto_delete && "Auto-delete", internal && "Internal"];
+    const { type, durable, auto_delete, internal } = exchange;
+    const alternate = exchange.alternate ?? exchange.policy_alternate;
+    const badges = [TYPES[type], exchange.delayed && "Delayed", exchange.policy && `Policy ${exchange.policy}`, !durable && "Transient", auto_delete && "Auto-delete", internal && "Internal"];
     const otherwise = alternate != null && html`else to ${alternate ? html`<${Link} kind="exchange" name=${alternate} />` : "the default exchange"}`;
     const figures = [
       { label: "Bindings", value: number(exchange.bindings), note: otherwise },
       { label: "Published", value: number(exchange.published) },
       { label: "Unroutable", value: number(exchange.unroutable), note: "matched no queue" },
+      ...(exchange.delayed ? [{ label: "Delayed", value: number(exchange.delayed_messages), note: "are routed when due" }] : []),
     ];
     const bindings = html`
       <${Bindings} scope=${{ source: name }} />

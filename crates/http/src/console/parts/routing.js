@@ -76,15 +76,18 @@ export function Bindings({ title = "Bindings", scope }) {
 }
 
 /** The figure that says where the dead letters of a declared queue go. */
-export function deadLetterFigure({ arguments: declared, overrides, waiting_dead_letters: waiting }) {
-  const exchange = { ...declared, ...overrides }["x-dead-letter-exchange"];
+export function deadLetterFigure({ effective_arguments: effective, waiting_dead_letters: waiting }) {
+  const exchange = effective["x-dead-letter-exchange"];
   if (exchange == null) return { label: "Dead letters", value: NONE, note: "are discarded" };
   return { label: "Dead letters", value: number(waiting), note: `waiting for ${exchange || "the default exchange"}` };
 }
 
-/** What AMQP clients have declared for the queue `name`, and what an operator has overridden. */
+/** The labels of the arguments that do not come from the declaration. */
+const SOURCES = { setting: "Setting", override: "Override", policy: "Policy", default: "Default" };
+
+/** What AMQP clients have declared for the queue `name`, and what a policy or an operator has changed. */
 export function Declaration({ name, declaration, mayManage }) {
-  const { durable, auto_delete, exclusive_to, overrides } = declaration;
+  const { durable, auto_delete, exclusive_to, overrides, policy, argument_sources, ignored_arguments } = declaration;
   const edit = () =>
     ask({
       title: `Override arguments of ${name}`,
@@ -97,12 +100,18 @@ export function Declaration({ name, declaration, mayManage }) {
         return "Saved.";
       },
     });
-  const argument = ([name, value]) => [name, html`${JSON.stringify(value)} ${Object.hasOwn(overrides, name) && html`<${Badge} tone="info">Override<//>`}`];
+  const argument = ([name, value]) => {
+    const source = SOURCES[argument_sources[name]];
+    return [name, html`${JSON.stringify(value)} ${source && html`<${Badge} tone="info">${source}<//>`}`];
+  };
   const facts = [
     ["Declared as", durable ? "Durable" : "Transient"],
     ["Auto-delete", auto_delete && "When its last consumer leaves"],
     ["Exclusive", exclusive_to != null && `To connection ${exclusive_to}`],
-    ...Object.entries({ ...declaration.arguments, ...overrides }).map(argument),
+    ["Policy", policy],
+    ...Object.entries(declaration.effective_arguments).map(argument),
+    ["Turned off", Object.keys(overrides).filter((name) => overrides[name] == null).join(", ") || null],
+    ["Ignored", ignored_arguments.length > 0 && ignored_arguments.join(", ")],
   ];
   return html`
     <${Card} title="AMQP declaration" actions=${mayManage && html`<${Button} kind="small" icon="pencil" onClick=${edit}>Override<//>`}>

@@ -15,7 +15,7 @@ mod quotas;
 mod relations;
 mod releases;
 mod retained;
-mod routing;
+pub(super) mod routing;
 mod schedules;
 mod sending;
 mod settings;

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::name;
 use crate::v1::problem::Problem;
 
-pub(super) fn show_arguments(arguments: Arguments) -> BTreeMap<String, serde_json::Value> {
+pub(crate) fn show_arguments(arguments: Arguments) -> BTreeMap<String, serde_json::Value> {
     let show = |value| match value {
         Value::Void => serde_json::Value::Null,
         Value::Bool(value) => value.into(),
@@ -26,7 +26,7 @@ pub(super) fn show_arguments(arguments: Arguments) -> BTreeMap<String, serde_jso
     arguments.into_iter().map(|(name, value)| (name, show(value))).collect()
 }
 
-fn parse_arguments(arguments: BTreeMap<String, serde_json::Value>) -> Result<Arguments, Problem> {
+pub(crate) fn parse_arguments(arguments: BTreeMap<String, serde_json::Value>) -> Result<Arguments, Problem> {
     let parse = |(name, value): (String, serde_json::Value)| {
         let value = match value {
             serde_json::Value::Null => Value::Void,
@@ -57,6 +57,8 @@ pub struct ExchangeRequest {
     pub internal: Option<bool>,
     /// The exchange that routes the messages which match no binding.
     pub alternate: Option<String>,
+    /// Whether a message with the header `x-delay` is routed only after that many milliseconds, as by RabbitMQ's `x-delayed-message`.
+    pub delayed: Option<bool>,
 }
 
 impl From<ExchangeRequest> for ExchangeDeclaration {
@@ -67,6 +69,7 @@ impl From<ExchangeRequest> for ExchangeDeclaration {
             auto_delete: request.auto_delete.unwrap_or_default(),
             internal: request.internal.unwrap_or_default(),
             alternate: request.alternate,
+            is_delayed: request.delayed.unwrap_or_default(),
         }
     }
 }
@@ -95,14 +98,43 @@ pub struct Exchange {
     pub published: u64,
     /// Number of those that matched no queue.
     pub unroutable: u64,
+    /// Whether it delays the messages that have the header `x-delay`.
+    pub delayed: bool,
+    /// Number of messages that wait in it for their delay.
+    pub delayed_messages: u64,
+    /// The name of the policy that applies to it.
+    pub policy: Option<String>,
+    /// The alternate exchange that this policy gives it, unless it was declared with one.
+    pub policy_alternate: Option<String>,
 }
 
 impl From<ExchangeInfo> for Exchange {
-    fn from(ExchangeInfo { name, declaration, owner, bindings, published, unroutable }: ExchangeInfo) -> Self {
-        let ExchangeDeclaration { kind, durable, auto_delete, internal, alternate } = declaration;
+    fn from(
+        ExchangeInfo { name, declaration, owner, bindings, published, unroutable, policy, delayed }: ExchangeInfo,
+    ) -> Self {
+        let ExchangeDeclaration { kind, durable, auto_delete, internal, alternate, is_delayed } = declaration;
+        let policy_alternate = policy
+            .as_ref()
+            .filter(|_| alternate.is_none())
+            .and_then(|it| it.definition.get(restante_proto::routing::arguments::ALTERNATE_EXCHANGE));
         let name = name.to_string();
         let owner = owner.map(|it| it.to_string());
-        Self { name, r#type: kind, durable, auto_delete, internal, alternate, owner, bindings, published, unroutable }
+        Self {
+            name,
+            r#type: kind,
+            durable,
+            auto_delete,
+            internal,
+            alternate,
+            owner,
+            bindings,
+            published,
+            unroutable,
+            delayed: is_delayed,
+            delayed_messages: delayed,
+            policy_alternate: policy_alternate.map(ToString::to_string),
+            policy: policy.map(|it| it.name.to_string()),
+        }
     }
 }
 
@@ -272,6 +304,14 @@ pub struct AmqpQueue {
     pub arguments: BTreeMap<String, serde_json::Value>,
     /// The arguments that an operator has set in their place.
     pub overrides: BTreeMap<String, serde_json::Value>,
+    /// The name of the policy that applies to it.
+    pub policy: Option<String>,
+    /// The arguments that are in effect.
+    pub effective_arguments: BTreeMap<String, serde_json::Value>,
+    /// Where each of those comes from.
+    pub argument_sources: BTreeMap<String, restante_proto::routing::ArgumentSource>,
+    /// Its arguments, and the keys of its policy, that have no effect.
+    pub ignored_arguments: Vec<String>,
     /// Number of its dead letters that are yet to be routed.
     pub waiting_dead_letters: u64,
     /// The first few full queues for which they wait, with their numbers.
@@ -283,6 +323,8 @@ pub struct AmqpQueue {
 impl From<DeclaredQueueInfo> for AmqpQueue {
     fn from(info: DeclaredQueueInfo) -> Self {
         let declared = info.declaration.is_some();
+        let effective = info.effective_arguments();
+        let ignored_arguments = info.ignored_arguments();
         let declaration = info.declaration.unwrap_or_default();
         Self {
             declared,
@@ -291,6 +333,12 @@ impl From<DeclaredQueueInfo> for AmqpQueue {
             exclusive_to: info.exclusive_to.map(|(connection, _)| connection.0),
             arguments: show_arguments(declaration.arguments),
             overrides: show_arguments(info.overrides),
+            policy: info.policy.map(|policy| policy.name.to_string()),
+            argument_sources: effective.iter().map(|(name, (_, source))| (name.clone(), *source)).collect(),
+            effective_arguments: show_arguments(
+                effective.into_iter().map(|(name, (value, _))| (name, value)).collect(),
+            ),
+            ignored_arguments,
             waiting_dead_letters: info.waiting_dead_letters,
             waiting_for: info.waiting_for.into_iter().map(|(queue, count)| (queue.to_string(), count)).collect(),
             route_owners: info.route_owners,

@@ -3,10 +3,12 @@
 //! An exclusive queue is **abandoned** with its connection, and an auto-delete queue with its last consumer. Clients no longer find
 //! it. It is deleted at the end of an entry, as is a queue that was unused for its `x-expires`.
 
+use super::policies::applicable;
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::routing::{
     self, Arguments, ConnectionId, QueueDeclaration, QueueRules, RoutingChange, RoutingError, RoutingOutcome, arguments,
 };
+use restante_proto::routing::{AppliedPolicy, ArgumentLayers, PolicySubject, QueueType};
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Time, limits};
 
 use crate::rules::timers::due_in_order;
@@ -25,6 +27,17 @@ fn bad_argument(argument: &str) -> ErrorCode {
 
 fn ttl_and_attempts(rules: &QueueRules) -> (Option<u64>, Option<u32>) {
     (rules.message_ttl_ms.map(|it| it.max(1)), rules.delivery_limit.map(|it| it.saturating_add(1)))
+}
+
+/// The settings that follow the arguments which differ between `old` and `new`.
+pub(super) fn changed_settings_of(old: &QueueRules, new: &QueueRules) -> Vec<QueueSetting> {
+    let before = ttl_and_attempts(old);
+    let (ttl_ms, attempts) = ttl_and_attempts(new);
+    let changes = [
+        (ttl_ms != before.0).then_some(QueueSetting::TtlMs(ttl_ms)),
+        (attempts != before.1).then_some(QueueSetting::Retry(RetrySetting::MaxAttempts(attempts))),
+    ];
+    changes.into_iter().flatten().collect()
 }
 
 impl Model {
@@ -75,6 +88,10 @@ impl Model {
             found.ok_or(ErrorCode::NoSuchQueue).and_then(|id| self.check_unlocked(id, connection).map(|()| id));
         match change {
             DeclareQueue { name, declaration } => {
+                let default_type = self.namespaces.get(&call.namespace()).map(|it| it.default_queue_type);
+                let existing = self.usable_queue(call.namespace(), &name).ok().and_then(|it| it.queue.amqp.as_ref());
+                let declaration =
+                    declaration.with_default_type(default_type.unwrap_or_default(), existing.map(|it| &it.declaration));
                 let rules = QueueRules::of(&declaration, &Arguments::new())?;
                 let exclusive_to =
                     declaration.exclusive.then(|| connection.ok_or(bad_argument("exclusive"))).transpose()?;
@@ -132,10 +149,16 @@ impl Model {
     }
 
     /// An abandoned queue of that name is deleted first, even if the new one is then refused.
-    fn declare_new(&mut self, call: &Applied, name: Name, declared: Declared) -> Result<(), ErrorCode> {
+    fn declare_new(&mut self, call: &Applied, name: Name, mut declared: Declared) -> Result<(), ErrorCode> {
         if let Ok(abandoned) = self.queue(call.namespace(), &name) {
             self.delete_queue(abandoned.id);
         }
+        let queue_type = declared.declaration.queue_type();
+        let subject = PolicySubject::Declared(queue_type);
+        ensure(self.admits_matching(call.namespace(), &name, subject), ErrorCode::Busy)?;
+        let policy = applicable(self.policies_of(call.namespace()), &name, subject).map(AppliedPolicy::from);
+        declared.rules.has_quorum_defaults = queue_type == QueueType::Quorum && !self.follows_release_0_3();
+        declared.rules = declared.layers(policy.as_ref()).rules()?;
         let is_allowed = match name.starts_with(routing::REPLY_QUEUE_PREFIX) {
             true => declared.declaration.exclusive,
             false => name.starts_with(routing::GENERATED_QUEUE_PREFIX) || !name.starts_with(routing::RESERVED_PREFIX),
@@ -149,6 +172,7 @@ impl Model {
         let queue = &mut self.create(id, call.owner(), Role::Queue, name).queue;
         queue.settings = settings;
         queue.amqp = Some(declared);
+        queue.policy = policy;
         self.use_queue(id);
         Ok(())
     }
@@ -157,7 +181,9 @@ impl Model {
     /// the users who have stated it.
     fn override_arguments(&mut self, call: &Applied, id: Id, overrides: Arguments) -> Result<(), ErrorCode> {
         let old = self.destinations[&id].queue.amqp.clone().ok_or(invalid("the queue was not declared"))?;
-        let rules = QueueRules::of(&old.declaration, &overrides)?;
+        let layers = old.layers(self.destinations[&id].queue.policy.as_ref());
+        let unchanged = ArgumentLayers { overrides: &Arguments::new(), ..layers }.rules()?;
+        let rules = ArgumentLayers { overrides: &overrides, ..layers }.rules()?;
         ensure(rules.max_priority == old.rules.max_priority, bad_argument("x-max-priority"))?;
         // A new route must be spelled out, so that the gate has checked the caller's permission to publish there.
         let route = |it: &QueueRules| (it.dead_letter_exchange.clone(), it.dead_letter_routing_key.clone());
@@ -170,26 +196,19 @@ impl Model {
             };
         let is_allowed = is_spelled_out || route(&rules) == route(&old.rules) || self.is_admin(&call.actor);
         ensure(is_allowed, bad_argument(arguments::DEAD_LETTER_EXCHANGE))?;
-        let before = ttl_and_attempts(&old.rules);
-        let (ttl_ms, attempts) = ttl_and_attempts(&rules);
-        let changes = [
-            (ttl_ms != before.0).then_some(QueueSetting::TtlMs(ttl_ms)),
-            (attempts != before.1).then_some(QueueSetting::Retry(RetrySetting::MaxAttempts(attempts))),
-        ];
-        let changes = Vec::from_iter(changes.into_iter().flatten());
+        let changes = changed_settings_of(&old.rules, &rules);
         let of = &self.destinations[&id];
         self.changed_settings(of.namespace, &of.name, of.queue.settings.clone(), changes.clone())?;
         let creator = of.account.clone();
-        let is_declared =
-            QueueRules::of(&old.declaration, &Arguments::new()).is_ok_and(|it| route(&it) == route(&rules));
+        let is_same =
+            |other: &QueueRules| route(other) == route(&rules) && other.has_policy_route == rules.has_policy_route;
+        let is_declared = is_same(&unchanged);
         let (owner, editors) = match self.follows_release_0_3() {
             true if self.is_admin(&call.actor) && overrides.contains_key(arguments::DEAD_LETTER_EXCHANGE) => {
                 (self.namespace_account(call.namespace()), Vec::new())
             }
             true => (creator, Vec::new()),
-            false if route(&rules) == route(&old.rules) => {
-                (old.owner.clone(), self.add_editor(&old.editors, &call.actor))
-            }
+            false if is_same(&old.rules) => (old.owner.clone(), self.add_editor(&old.editors, &call.actor)),
             false => (creator, Vec::from_iter((!is_declared).then(|| call.actor.clone()))),
         };
         self.destinations[&id].queue.amqp = Some(Declared { overrides, rules, owner, editors, ..old });

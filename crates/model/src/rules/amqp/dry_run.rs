@@ -234,7 +234,7 @@ impl Model {
                     None => routes.matching.push(route),
                 }
             }
-            if let Some(route) = self.alternate_route(actor, &name).filter(|_| followed.is_empty()) {
+            if let Some(route) = self.alternate_route(actor, &name).filter(|_| followed.is_empty() && topic.is_none()) {
                 followed.extend((route.status == DryRunStatus::Followed).then(|| route.to.clone()));
                 routes.matching.extend(self.permits(actor, Action::Monitor, Kind::Exchange, &name).then_some(route));
             }
@@ -302,11 +302,18 @@ impl Model {
     }
 
     fn alternate_route(&self, caller: &Actor, exchange: &str) -> Option<DryRunRoute> {
-        let (_, stored) = self.stored_exchange(caller.namespace, exchange)?;
-        let alternate = stored.declaration.alternate.as_deref()?;
-        let is_permitted = self.acting_for((&stored.owner, &stored.declarers, &[])).into_iter().any(|owner| {
-            self.permits(owner, Action::Subscribe, Kind::Exchange, exchange) && self.may_publish(owner, alternate, "")
-        });
+        let (alternate, is_permitted) = match self.policy_alternate(caller.namespace, exchange) {
+            Some(alternate) => (alternate, true),
+            None => {
+                let (_, stored) = self.stored_exchange(caller.namespace, exchange)?;
+                let alternate = stored.declaration.alternate.as_deref()?;
+                let is_permitted = self.acting_for((&stored.owner, &stored.declarers, &[])).into_iter().any(|owner| {
+                    self.permits(owner, Action::Subscribe, Kind::Exchange, exchange)
+                        && self.may_publish(owner, alternate, "")
+                });
+                (alternate, is_permitted)
+            }
+        };
         let status = if !is_permitted {
             DryRunStatus::Suspended
         } else if alternate.is_empty() || self.exchange(caller.namespace, alternate).is_some() {

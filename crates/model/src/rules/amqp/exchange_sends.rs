@@ -22,6 +22,17 @@ impl Model {
     ) -> Result<SendOutcome, SendRejection> {
         let namespace = actor.namespace;
         if let Target::Exchange(exchange) = to {
+            if self.exchange(namespace, exchange).is_some_and(|it| it.is_delayed && !it.internal)
+                && let Some(delay_ms) = restante_proto::routing::headers::delay_ms(&message.content)
+            {
+                let (caller, sender) = self.sender_of(message.producer);
+                let options = SendOptions { delay_ms: delay_ms.into(), ..options };
+                let mut routed =
+                    [(self.address((caller.clone(), sender), message, to.clone(), options), Route::default())];
+                self.admit(&caller, options.idempotency_key.map(|_| sender), &mut routed, 0)?;
+                let [(outgoing, route)] = &routed;
+                return Ok(self.store(outgoing, route));
+            }
             let matched = self.match_publish(actor, exchange, &message.content)?;
             message.topic = matched.crossing.and(Envelope::of(&message.content).routing_key).map(valid_name);
             let route = self.route_to(namespace, &message, &matched, |_| Some(Load::of(&message)));

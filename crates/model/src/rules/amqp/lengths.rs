@@ -34,6 +34,8 @@ impl Destination {
         let rules = self.queue.amqp.as_ref().map(|declared| &declared.rules);
         stored.rank =
             rules.and_then(|it| it.max_priority).map(|max| Envelope::of(&stored.message.content).priority.min(max));
+        stored.is_high = self.has_two_priorities()
+            && Envelope::of(&stored.message.content).priority >= restante_proto::limits::HIGH_PRIORITY_MIN;
         stored.length_bytes = rules.and_then(|it| it.max_length_bytes).map_or(0, |_| payload_bytes(&stored.message));
     }
 

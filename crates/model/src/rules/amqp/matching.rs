@@ -119,6 +119,9 @@ impl Model {
     /// exchange.
     pub fn may_route(&self, from: &Destination, named: &[Id]) -> bool {
         let Some(declared) = &from.queue.amqp else { return false };
+        if declared.rules.has_policy_route {
+            return true;
+        }
         let exchange = declared.rules.dead_letter_exchange.as_deref().filter(|_| named.is_empty()).unwrap_or_default();
         self.acting_for((&declared.owner, &declared.declarers, &declared.editors)).into_iter().any(|actor| {
             (self.follows_release_0_3() || self.permits(actor, Action::Consume, Kind::Queue, &from.name))
@@ -209,7 +212,8 @@ impl Model {
     /// The steps from an exchange that a message has reached on a path with this policy.
     fn steps(&self, name: &str, routed: Routed<'_>, path: WhenFull) -> Vec<Step<'_>> {
         let mut steps = self.bound_steps(name, routed, path);
-        if steps.iter().all(|(_, policy, _)| policy.is_none()) {
+        let is_topic = routed.entry == Entry::FromTopic && name == TOPIC_EXCHANGE;
+        if !is_topic && steps.iter().all(|(_, policy, _)| policy.is_none()) {
             steps.extend(self.alternate_steps(name, routed, path));
         }
         steps
@@ -248,6 +252,10 @@ impl Model {
     }
 
     fn alternate_steps(&self, name: &str, routed: Routed<'_>, path: WhenFull) -> Vec<Step<'_>> {
+        if let Some(to) = self.policy_alternate(routed.namespace, name) {
+            let target = self.exchange(routed.namespace, to).map(|_| BindingTarget::Exchange(valid_name(to)));
+            return Vec::from_iter(target.map(|target| (target, Some(path), None)));
+        }
         let Some((_, stored)) = self.stored_exchange(routed.namespace, name) else { return Vec::new() };
         let mut steps = Vec::new();
         for actor in self.acting_for((&stored.owner, &stored.declarers, &[])) {
@@ -266,6 +274,14 @@ impl Model {
         steps
     }
 
+    /// Where a message goes whose delay in `exchange` has ended. It does not cross to a topic.
+    pub(in crate::rules) fn match_delayed(&self, exchange: &str, sender: &Owner, content: &[u8]) -> Matched {
+        let keys = Vec::from_iter(Envelope::of(content).keys());
+        let namespace = sender.namespace;
+        let routed = Routed { namespace, entry: Entry::Published, keys: &keys, content, sender: Some(sender) };
+        Matched { crossing: None, ..self.match_exchange(exchange, routed).expect("the exchange exists") }
+    }
+
     /// Where a client's send to an exchange goes.
     pub fn match_publish(&self, actor: &Actor, exchange: &str, content: &[u8]) -> Result<Matched, SendRejection> {
         let namespace = actor.namespace;
@@ -280,7 +296,7 @@ impl Model {
     }
 
     /// Counts a message that was published or dead-lettered to an exchange, if that exists.
-    pub(super) fn count_routed(&mut self, namespace: NamespaceId, exchange: &str, is_unroutable: bool) {
+    pub(in crate::rules) fn count_routed(&mut self, namespace: NamespaceId, exchange: &str, is_unroutable: bool) {
         if self.exchange(namespace, exchange).is_some() {
             let key = (namespace, valid_name(exchange));
             let mut traffic = self.traffic.take(&key).unwrap_or_default();

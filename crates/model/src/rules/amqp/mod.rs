@@ -7,5 +7,6 @@ mod exchange_sends;
 pub(super) mod lengths;
 pub(crate) mod matching;
 mod parked;
+pub(crate) mod policies;
 mod rerouting;
 mod routing;

@@ -118,6 +118,33 @@ impl Model {
                     || self.entry.work.reports.stopped.iter().any(|it| (it.step, it.work) == (0, Work::Expiry)))
     }
 
+    /// Whether a queue's dead-letter exchange leads anywhere for a message that exceeds its delivery limit now.
+    pub(in crate::rules) fn has_letter_target(&self, id: Id, stored: &Stored) -> bool {
+        let of = &self.destinations[&id];
+        let mut letter = WaitingLetter { stored: stored.clone(), reason: DeathReason::DeliveryLimit };
+        let dead_letter = DeadLetter { origin: self.place(id).address, attempts: 0, error: None, at: self.now.utc };
+        letter.stored.history.dead_letter = Some(dead_letter);
+        let Some(route) = of.route_of(&letter, true) else { return false };
+        let mut targets = self.match_letter(of.namespace, stored, &route).into_iter().flat_map(|it| it.queues);
+        targets.any(|(target, policy)| policy.is_some() && may_enter(&route, &self.destinations[&target].name))
+    }
+
+    fn match_letter(
+        &self,
+        namespace: restante_proto::NamespaceId,
+        stored: &Stored,
+        route: &Rerouted,
+    ) -> Option<super::matching::Matched> {
+        let content = &stored.message.content;
+        let mut keys = if route.has_copies { Envelope::of(content).copy_keys } else { Vec::new() };
+        keys.insert(0, &route.routing_key);
+        let sender = stored.message.origin.as_ref().map(|it| &it.sender);
+        self.match_exchange(
+            &route.exchange,
+            Routed { namespace, entry: Entry::DeadLettered, keys: &keys, content, sender },
+        )
+    }
+
     /// A job that fails in a queue that routes its dead letters has failed permanently, whatever becomes of its copies.
     pub(in crate::rules) fn fail_by_routing(&mut self, id: Id, offset: Offset, reason: DeathReason) {
         let stored = self.remove(id, offset, Removal::DeadLettered);
@@ -206,7 +233,7 @@ impl Model {
             let (since, _) = self.destinations[&id].queue.letter_blocked.take().unwrap_or((now, now));
             let letter = self.dead_letters[&place].clone();
             let route = self.destinations[&id].route_of(&letter, !self.follows_release_0_3());
-            let mut stored = letter.stored;
+            let mut stored = letter.stored.clone();
             stored.history.rerouted = route.clone().map(Box::new);
             let Some(copies) = route.map_or(Some(Vec::new()), |it| self.admit_letter(id, &stored, &it)) else {
                 let (least, most) = limits::DEAD_LETTER_RETRY_MS;
@@ -216,7 +243,12 @@ impl Model {
                 return;
             };
             self.dead_letters.take(&place);
-            if copies.is_empty() {
+            // The default delivery limit discards nothing, even if the route has changed since the message left.
+            let is_exhausted =
+                letter.reason == DeathReason::DeliveryLimit && self.destinations[&id].has_default_limit();
+            if is_exhausted && copies.iter().all(|(_, it)| matches!(it, Copy::Skipped)) {
+                self.enter(id, letter.stored, Load::of(&stored.message), Admission::Accept);
+            } else if copies.is_empty() {
                 self.count_unroutable(self.destinations[&id].namespace);
             }
             let mut entering = Vec::new();
@@ -237,13 +269,8 @@ impl Model {
     fn admit_letter(&mut self, id: Id, stored: &Stored, route: &Rerouted) -> Option<Vec<(Id, Copy)>> {
         let origin = &self.destinations[&id];
         let namespace = origin.namespace;
-        let content = &stored.message.content;
         let cost = stored.message.cost();
-        let mut keys = if route.has_copies { Envelope::of(content).copy_keys } else { Vec::new() };
-        keys.insert(0, &route.routing_key);
-        let sender = stored.message.origin.as_ref().map(|it| &it.sender);
-        let routed = Routed { namespace, entry: Entry::DeadLettered, keys: &keys, content, sender };
-        let Some(matched) = self.match_exchange(&route.exchange, routed) else { return Some(Vec::new()) };
+        let Some(matched) = self.match_letter(namespace, stored, route) else { return Some(Vec::new()) };
         let is_named = route.exchange.is_empty();
         let parks = !self.follows_release_0_3();
         (parks || self.may_route(origin, &Vec::from_iter(matched.queues.keys().copied().filter(|_| is_named))))

@@ -1,5 +1,7 @@
 //! Changes to exchanges and bindings.
 
+use crate::state::Cancellation;
+use restante_proto::messaging::sharing::Address;
 use restante_proto::routing::arguments::HeaderMatch;
 use restante_proto::routing::{
     Binding, BindingTarget, ConnectionId, ExchangeDeclaration, ExchangeKind, RESERVED_PREFIX, RoutingChange,
@@ -31,6 +33,12 @@ impl Model {
             }
             RoutingChange::Bind(binding) => open.and_then(|()| self.bind(call, connection, binding)),
             RoutingChange::Unbind(binding) => open.and_then(|()| self.unbind(namespace, connection, &binding)),
+            RoutingChange::SetPolicy(policy) => self.replace_policy(namespace, &policy.name.clone(), Some(policy)),
+            RoutingChange::DeletePolicy(name) => self.replace_policy(namespace, &name, None),
+            RoutingChange::SetDefaultQueueType(queue_type) => {
+                self.namespaces.get_mut(&namespace).into_iter().for_each(|it| it.default_queue_type = queue_type);
+                Ok(true)
+            }
             other => return self.change_connections(call, request_id, connection, other),
         };
         existed.map(|existed| RoutingOutcome::Done { existed })
@@ -60,8 +68,11 @@ impl Model {
     fn delete_exchange(&mut self, namespace: NamespaceId, name: &str, if_unused: bool) -> Result<bool, ErrorCode> {
         ensure(!name.starts_with(RESERVED_PREFIX), RoutingError::ReservedName)?;
         let Some((id, _)) = self.stored_exchange(namespace, name) else { return Ok(false) };
-        ensure(!if_unused || self.bindings_from(namespace, name).is_empty(), RoutingError::InUse)?;
+        let has_delayed = self.scheduled.values().any(|it| it.exchange == Some(id));
+        ensure(!if_unused || (!has_delayed && self.bindings_from(namespace, name).is_empty()), RoutingError::InUse)?;
         self.remove_exchange(id);
+        let ids = Id(0)..=Id(u64::MAX);
+        self.drop_scheduled(Cancellation { namespace, to: Address::Broadcast, log: None, exchange: Some(id), ids });
         Ok(true)
     }
 
@@ -134,12 +145,13 @@ impl Model {
         }
     }
 
-    /// An auto-delete exchange ends with the last binding of which it is the source.
+    /// An auto-delete exchange ends with the last binding of which it is the source, unless delayed messages wait in it.
     pub(in crate::rules) fn remove_binding(&mut self, id: Id) {
         let StoredBinding { owner, binding, deleted_source, .. } = self.bindings.take(&id).expect("the binding exists");
         if let (None, Some((source, exchange))) =
             (deleted_source, self.stored_exchange(owner.namespace, &binding.source))
             && exchange.declaration.auto_delete
+            && !self.scheduled.values().any(|it| it.exchange == Some(source))
             && self.bindings_from(owner.namespace, &binding.source).is_empty()
         {
             self.remove_exchange(source);

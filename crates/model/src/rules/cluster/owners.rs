@@ -109,7 +109,8 @@ impl Model {
             }
             SharedObject::DeadLetterExchange(name) => {
                 let declared = queue(name).and_then(|it| it.queue.amqp.as_ref());
-                let routing = declared.filter(|it| it.rules.dead_letter_exchange.is_some());
+                let routing =
+                    declared.filter(|it| it.rules.dead_letter_exchange.is_some() && !it.rules.has_policy_route);
                 routing.map(|it| (&it.owner, &it.declarers[..], &it.editors[..]))
             }
             SharedObject::Exchange(name) => {

@@ -51,7 +51,7 @@ impl Model {
         let of = &self.destinations[&queue];
         let (holds_back, draining) = self.hold_back_suspects(of);
         if !of.declined().is_empty() {
-            let priority = of.ordinary().first().map_or(0, |offset| of.messages[offset].message.priority);
+            let priority = of.highest_priority(&of.ordinary());
             self.dispatch_declined(queue, priority, draining);
         }
         let of = &self.destinations[&queue];
@@ -88,10 +88,20 @@ impl Model {
         self.consumers[id].bound.unwrap_or_default().priority
     }
 
+    /// A single active consumer is the oldest. In a quorum queue it is the oldest with the highest priority, once the others hold nothing.
+    pub(crate) fn active_consumer(&self, queue: Id) -> Option<ConsumerId> {
+        let subscribed = self.subscribed(queue);
+        if !self.destinations[&queue].queue.amqp.as_ref().is_some_and(|it| it.rules.has_quorum_defaults) {
+            return subscribed.first().copied();
+        }
+        let active = *subscribed.iter().min_by_key(|id| Reverse(self.consumer_priority(id)))?;
+        subscribed.iter().all(|id| *id == active || self.consumers[id].leases.is_empty()).then_some(active)
+    }
+
     /// The active consumers that have credit, by priority, and then starting after the one whose turn was last.
     pub(in crate::rules) fn in_turn(&self, queue: Id) -> Vec<ConsumerId> {
         let mut ids = self.consumers.keys_where(|consumer| consumer.queue.id == queue && consumer.credit() > 0);
-        ids.retain(|id| !self.serves_one(queue) || self.subscribed(queue).first() == Some(id));
+        ids.retain(|id| !self.serves_one(queue) || self.active_consumer(queue) == Some(*id));
         ids.sort_by_key(|id| {
             (Reverse(self.consumer_priority(id)), Some(*id) <= self.destinations[&queue].queue.last_served)
         });

@@ -263,7 +263,9 @@ impl Model {
         let stored = self.destinations[&place.id].messages[&offset].clone();
         self.destinations[&place.id].queue.has_served_suspect &= stored.history.is_suspect;
         if !stored.history.is_suspect && stored.declined_by().is_none() {
-            self.destinations[&place.id].queue.last_group.insert(stored.message.priority, stored.group);
+            let of = &mut self.destinations[&place.id];
+            of.queue.last_group.insert(stored.lease_priority(), stored.group);
+            of.queue.leases_in_round += u64::from(of.has_two_priorities());
         }
         self.require_exclusion(self.job_key(place.id, stored.message.id));
         self.spend(place.id, Some(offset), |limit| limit.per_ms);
@@ -489,7 +491,10 @@ impl Model {
         if consumer.leases[&tag].is_cancelled {
             return self.end_cancelled(id, tag, cause);
         }
-        let requeue = self.requeue(id);
+        // The default limit of a quorum queue counts only what a consumer's server has reported.
+        let queue = self.destinations.get(&self.consumers[&id].queue.id);
+        let is_excused = cause != Ending::Closed && queue.is_some_and(|it| it.has_default_limit());
+        let requeue = self.requeue(id).map(|nack| if is_excused { Nack::Release } else { nack });
         let failure = Nack::Retry { delay_ms: None, error: Some(cause.to_string()) };
         let nack = requeue.as_ref().unwrap_or(&failure);
         if is_started && cause != Ending::QueueDeleted && *nack != Nack::Release {

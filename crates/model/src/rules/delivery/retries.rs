@@ -121,6 +121,15 @@ impl Model {
     ) -> LeaseStatus {
         let destination = &self.destinations[&id];
         let stored = &self.destinations[&id].messages[&offset];
+        if is_last
+            && destination.has_default_limit()
+            && destination.routes_dead_letters()
+            && stored.max_attempts.is_none()
+            && !self.has_letter_target(id, stored)
+        {
+            self.start_over(id, offset);
+            return LeaseStatus::Retrying;
+        }
         if is_last && self.can_dead_letter(id, stored) {
             self.dead_letter(id, offset);
             return LeaseStatus::DeadLettered;
@@ -185,6 +194,7 @@ impl Model {
             let stored = self.remove(id, offset, Removal::Nacked);
             let due = Deadline::Elapsed(at);
             let key = self.schedule(Delayed {
+                exchange: None,
                 namespace,
                 to,
                 destination: Some(id),
@@ -242,6 +252,27 @@ impl Model {
         self.make_ready(id, offset);
         let message = self.destinations[&id].messages[&offset].message.clone();
         self.emit(Event::BackoffEnded { place: self.place(id), offset, message });
+    }
+
+    /// The default delivery limit never discards. The message gets new attempts at the back of its queue, or after a short wait if its
+    /// place matters.
+    fn start_over(&mut self, id: Id, offset: Offset) {
+        let has_queue_ttl = self.destinations[&id].queue.settings.ttl_ms.is_some();
+        let stored = &mut self.destinations[&id].messages[&offset];
+        stored.history.attempts = 0;
+        stored.backoff_from = None;
+        let is_dead_letter = stored.history.dead_letter.is_some() && stored.history.rerouted.is_none();
+        let has_ttl = has_queue_ttl || stored.expires().is_some();
+        if stored.key.is_some() || has_ttl || is_dead_letter || self.awaits_purge(id, offset) {
+            return self.give_back(id, offset, limits::POSTPONE_MS.0);
+        }
+        let mut stored = self.remove(id, offset, Removal::Nacked);
+        stored.history.is_suspect = false;
+        stored.status = Status::Waiting;
+        stored.slot = Slot::Unused;
+        stored.progress = None;
+        stored.died_among = 0;
+        self.append(id, stored, Arrival::Returned);
     }
 
     /// A dead letter must fit the share of the queue's owner, and so must a new queue. Otherwise the message is retried.
@@ -305,6 +336,7 @@ impl Model {
         if awaits_turn {
             let Place { namespace, address: to, .. } = self.place(target);
             self.schedule(Delayed {
+                exchange: None,
                 namespace,
                 to,
                 destination: Some(target),

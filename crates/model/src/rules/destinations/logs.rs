@@ -65,6 +65,7 @@ impl Model {
     pub(in crate::rules) fn create(&mut self, id: Id, account: Owner, role: Role, name: Name) -> &mut Destination {
         self.destinations.put(id, Destination::new(id, account, role, name));
         self.emit(Event::Created { place: self.place(id) });
+        self.entry.created_queues.extend((role == Role::Queue).then_some(id));
         &mut self.destinations[&id]
     }
 
@@ -101,7 +102,13 @@ impl Model {
         self.release_remains(id);
         let to = deleted.place().address;
         let log = Some(self.log_of(id));
-        self.drop_scheduled(Cancellation { namespace: deleted.namespace, to, log, ids: Id(0)..=Id(u64::MAX) });
+        self.drop_scheduled(Cancellation {
+            namespace: deleted.namespace,
+            to,
+            log,
+            exchange: None,
+            ids: Id(0)..=Id(u64::MAX),
+        });
     }
 
     /// Counts the messages of a deleted destination in their receipts.
@@ -206,7 +213,7 @@ impl Model {
             // Other messages may have been held back for a ready suspect.
             self.entry.to_review.extend((stored.is_eligible() && stored.history.is_suspect).then_some(id));
         }
-        if role != Role::Topic && cause != Removal::Deleted {
+        if role != Role::Topic && !matches!(cause, Removal::Deleted | Removal::Nacked) {
             self.record_outcome(&stored, cause);
             self.record_end(id, &stored, cause);
             self.lose_dead_letter(&stored);

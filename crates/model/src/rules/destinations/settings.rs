@@ -93,7 +93,7 @@ impl Model {
         true
     }
 
-    pub(super) fn apply_queue_settings(&mut self, id: Id, old: &QueueSettings) {
+    pub(in crate::rules) fn apply_queue_settings(&mut self, id: Id, old: &QueueSettings) {
         self.change_rate_limit(id, old.rate_limit);
         self.expire_results(id);
         self.change_group_limit(id, old.group_concurrency_limit);

@@ -34,7 +34,7 @@ impl Model {
         let last = if self.namespaces.contains_key(&namespace) { self.entry.work.command } else { Id(u64::MAX) };
         let to = Address::Topic(name.clone());
         let ids = Id(0)..=last;
-        let cancelled = self.drop_scheduled(Cancellation { namespace, to, log: None, ids });
+        let cancelled = self.drop_scheduled(Cancellation { namespace, to, log: None, exchange: None, ids });
         self.stop_retaining(namespace, name).or_else(|missing| ensure(cancelled > 0, missing))?;
         self.contents_mut(namespace).topics.take(name);
         let key = (name.clone(), Binding::Topic);

@@ -167,6 +167,7 @@ impl Model {
         let newest = &mut self.destinations[&queue].queue.newest;
         *newest = id.max(*newest);
         self.schedule(Delayed {
+            exchange: None,
             namespace,
             to,
             destination: Some(queue),

@@ -171,6 +171,7 @@ impl Model {
         let to = Address::Topic(topic);
         let owner = Some(self.sessions[&id].owner.clone());
         self.schedule(Delayed {
+            exchange: None,
             namespace,
             owner,
             was_due: None,

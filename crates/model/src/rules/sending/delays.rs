@@ -58,6 +58,7 @@ impl Model {
                 .unfinished
                 .values()
                 .any(|it| matches!(it, Rest::Cancellation(it) if self.covers(it, delayed)))
+                || delayed.exchange.is_some_and(|id| !self.exchanges.contains_key(&id))
             {
                 self.unschedule_copy(key, Removal::Deleted);
             } else if let Some(queue) = delayed.destination.filter(|_| delayed.is_waiting) {
@@ -108,6 +109,9 @@ impl Model {
 
     /// Whether the sender could send the message now. That its credential has expired does not count.
     pub(in crate::rules) fn is_permitted(&self, delayed: &Delayed) -> bool {
+        if let Some((id, owner)) = delayed.exchange.zip(delayed.owner.as_ref()) {
+            return self.exchanges.get(&id).is_some_and(|it| self.may_publish(&self.accounts[owner], &it.name, ""));
+        }
         // A will has the permissions of its session.
         let message = &delayed.stored.message;
         let session =
@@ -194,7 +198,7 @@ impl Model {
             false if delayed.is_retry() => Arrival::Returned,
             false => Arrival::Due,
         };
-        let Delayed { namespace, destination, mut stored, mut last_value, owner, redriven, .. } = delayed;
+        let Delayed { namespace, destination, mut stored, mut last_value, owner, redriven, exchange, .. } = delayed;
         if let Some((id, attempts)) = destination.zip(redriven) {
             self.append(id, Stored { attempts, entered_at: self.now.elapsed, ..stored }, cause);
             return vec![id];
@@ -214,6 +218,8 @@ impl Model {
             if self.wills.take(&stored.message.id).is_some_and(|it| it.last_value_at.is_some()) {
                 last_value = None;
             }
+        } else if let Some(id) = exchange {
+            self.count_routed(namespace, &self.exchanges[&id].name.clone(), !route.has_matched);
         } else {
             self.mark_publish(namespace, &stored.message, None, last_value.is_some());
         }
@@ -229,12 +235,21 @@ impl Model {
 
     /// The route of a due publish. It is too late to reject that, so a subscriber that would reject it exceeds its own
     /// limits. If such a subscriber lacks the share, the publish has no route yet, unless it is a will.
-    fn late_route(&self, Delayed { namespace, destination, stored, owner, .. }: &Delayed) -> Option<Route> {
+    fn late_route(&self, Delayed { namespace, destination, stored, owner, exchange, .. }: &Delayed) -> Option<Route> {
         let load = Load::of(&stored.message);
         let (None, Some(sender)) = (destination, owner) else {
             return Some(Route::default());
         };
-        let mut route = self.fan_out(*namespace, &stored.message, |_| Some(load));
+        let mut route = match exchange {
+            Some(id) => {
+                let matched = self.match_delayed(&self.exchanges[id].name, sender, &stored.message.content);
+                self.route_to(*namespace, &stored.message, &matched, |_| Some(load))
+            }
+            None => self.fan_out(*namespace, &stored.message, |_| Some(load)),
+        };
+        // The publisher has its confirm, so the message exceeds a length limit that would refuse it.
+        let refusing = route.skipped.extract_if(.., |id| exchange.is_some() && route.rejecting.contains(id));
+        route.recipients.extend(refusing);
         let Some(mut budget) = self.budget(*namespace, None) else { return Some(route) };
         for id in route.recipients.clone() {
             // The first copy takes the place of the scheduled message.
@@ -289,8 +304,9 @@ impl Model {
     }
 
     fn covers(&self, cancellation: &Cancellation, delayed: &Delayed) -> bool {
-        let Cancellation { namespace, to, log, ids } = cancellation;
+        let Cancellation { namespace, to, log, exchange, ids } = cancellation;
         (delayed.namespace, &delayed.to, delayed.destination.map(|id| self.log_of(id))) == (*namespace, to, *log)
+            && delayed.exchange == *exchange
             && ids.contains(&delayed.stored.message.id)
     }
 
@@ -300,7 +316,9 @@ impl Model {
         let (count, left) =
             self.unschedule_some(Removal::Deleted, self.scheduled.keys_where(|it| self.covers(&of, it)));
         if let Some((log, next)) = left {
-            let is_same = |it: &Cancellation| (it.namespace, &it.to, it.log) == (of.namespace, &of.to, of.log);
+            let is_same = |it: &Cancellation| {
+                (it.namespace, &it.to, it.log, it.exchange) == (of.namespace, &of.to, of.log, of.exchange)
+            };
             self.unfinished.remove_where(|rest| matches!(rest, Rest::Cancellation(it) if is_same(it)));
             self.leave(
                 Work::Cancellation,
@@ -346,7 +364,7 @@ impl Model {
             Address::Topic(_) | Address::Broadcast => None,
         };
         let keys = self.scheduled.keys_where(|it| {
-            (it.namespace, &it.to, it.destination) == (namespace, to, destination)
+            (it.namespace, &it.to, it.destination, it.exchange) == (namespace, to, destination, None)
                 && id.is_none_or(|id| id == it.stored.message.id)
         });
         let (messages, left) = self.unschedule_some(Removal::Cancelled, keys);

@@ -309,7 +309,9 @@ impl Model {
             let change = it.options.last_value;
 
             others.extend(
-                ((it.is_publish() && it.due.is_some()) || change == Some(LastValue::Set)).then_some((caller, cost)),
+                (((it.is_publish() || matches!(it.to, Target::Exchange(_))) && it.due.is_some())
+                    || change == Some(LastValue::Set))
+                .then_some((caller, cost)),
             );
             others.extend(it.options.receipt.then(|| (owner(it.sender), Load::receipts(1).bytes)));
             copies += cost * route.recipients.iter().chain(&route.logs).count() as u64;
@@ -570,11 +572,16 @@ impl Model {
         if let Some(due) = outgoing.due {
             let targets = match outgoing.to {
                 Target::Topic(topic) => vec![(Address::Topic(valid_name(topic)), None)],
-                Target::Broadcast => vec![(Address::Broadcast, None)],
+                Target::Broadcast | Target::Exchange(_) => vec![(Address::Broadcast, None)],
                 _ => route.recipients.iter().map(|id| (self.place(*id).address, Some(*id))).collect(),
+            };
+            let exchange = match outgoing.to {
+                Target::Exchange(name) => self.stored_exchange(namespace, name).map(|(id, _)| id),
+                _ => None,
             };
             for (to, destination) in targets {
                 self.schedule(Delayed {
+                    exchange,
                     namespace,
                     to,
                     destination,

@@ -109,6 +109,8 @@ pub(crate) struct Setbacks {
     pub last_failure_at: Time,
     /// The offset of the message that has last failed after very many deliveries, and when that was.
     pub looping: Option<(u64, Time)>,
+    /// When a message last started over at the default delivery limit of a quorum queue.
+    pub exhausted_at: Option<Time>,
     /// Number of messages that have expired or were dropped since the last ack, and the time of the latest.
     pub lost: u64,
     pub last_loss_at: Time,
@@ -136,6 +138,13 @@ impl Observed {
         if deliveries >= LOOPING_DELIVERIES {
             setbacks.looping = Some((offset, now));
         }
+    }
+
+    /// Notes that the message at `offset` has started over at the default delivery limit.
+    pub fn note_exhaustion(&mut self, offset: u64, now: Time) {
+        let setbacks = self.setbacks.get_or_insert_default();
+        setbacks.looping = Some((offset, now));
+        setbacks.exhausted_at = Some(now);
     }
 
     /// Notes that `count` messages have expired or were dropped.

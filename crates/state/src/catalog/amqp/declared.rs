@@ -1,5 +1,7 @@
 //! What a queue has in addition if an AMQP client has declared it.
 
+use restante_proto::queue::{QueueSetting, RetrySetting};
+use restante_proto::routing::{AppliedPolicy, ArgumentLayers};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -19,7 +21,7 @@ pub(crate) struct Declared {
     pub declaration: QueueDeclaration,
     /// The arguments that an operator has set.
     pub overrides: Arguments,
-    /// What follows from those two.
+    /// What follows from those two, and from the queue's policy.
     pub rules: QueueRules,
     /// The first owner of its dead-letter route: its creator, or the namespace if an administrator has overridden it in 0.3.
     pub owner: Principal,
@@ -45,6 +47,9 @@ pub(crate) struct Declared {
     /// Its routed dead letters that wait for their targets, by the log of the target.
     #[serde(default, with = "v0_4")]
     pub parked: BTreeMap<LogId, Lane>,
+    /// The leases since a queue with two priorities last gave an older, normal message its turn.
+    #[serde(default, with = "v0_4")]
+    pub leases_in_round: u64,
 }
 
 /// The dead letters of one queue that wait for one target, in the order of their deaths.
@@ -64,7 +69,21 @@ pub(crate) struct Blocked {
     pub until: Time,
 }
 
+/// The rules that are ordinary settings of a queue.
+pub(crate) fn settings_of(rules: &QueueRules) -> [QueueSetting; 2] {
+    [
+        QueueSetting::TtlMs(rules.message_ttl_ms.map(|millis| millis.max(1))),
+        QueueSetting::Retry(RetrySetting::MaxAttempts(rules.delivery_limit.map(|limit| limit.saturating_add(1)))),
+    ]
+}
+
 impl Declared {
+    /// The sources of its arguments, if `policy` applies to it.
+    pub fn layers<'a>(&'a self, policy: Option<&'a AppliedPolicy>) -> ArgumentLayers<'a> {
+        let has_quorum_defaults = self.rules.has_quorum_defaults;
+        ArgumentLayers { declaration: &self.declaration, overrides: &self.overrides, policy, has_quorum_defaults }
+    }
+
     /// The running numbers of its waiting dead letters.
     pub fn letters(&self) -> Range<u64> {
         self.first_letter..self.first_letter.saturating_add(self.waiting_dead_letters)

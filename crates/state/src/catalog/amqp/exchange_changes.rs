@@ -51,6 +51,7 @@ impl Catalog {
             declaration,
             traffic: Traffic::default(),
             declarers: CoOwners::default(),
+            delayed: 0,
         };
         self.check_new(context.acting, Resource::Topics, OBJECT_COST_BYTES)?;
         self.exchanges.insert(context.id, RoutingObject::Exchange(stored));
@@ -81,7 +82,8 @@ impl Catalog {
             return Err(RoutingError::ReservedName.into());
         }
         let Some(Exchange { id, .. }) = self.exchanges.find(namespace, name) else { return Ok(false) };
-        if if_unused && self.exchanges.count(BindingList::From(id)) > 0 {
+        let has_delayed = self.exchanges.exchange(id).is_some_and(|it| it.delayed > 0);
+        if if_unused && (has_delayed || self.exchanges.count(BindingList::From(id)) > 0) {
             return Err(RoutingError::InUse.into());
         }
         self.delete_routing_object(id);
@@ -125,12 +127,12 @@ impl Catalog {
         !ids.is_empty()
     }
 
-    /// Deletes an exchange or a binding. The last binding of an auto-delete exchange takes that with it.
+    /// Deletes an exchange or a binding. The last binding of an auto-delete exchange takes that with it, unless it holds messages.
     pub(crate) fn delete_routing_object(&mut self, id: Id) {
         let source = self.exchanges.binding(id).map(|stored| stored.source);
         self.remove_routing_object(id);
         if let Some(source) = source
-            && self.exchanges.exchange(source).is_some_and(|it| it.declaration.auto_delete)
+            && self.exchanges.exchange(source).is_some_and(|it| it.declaration.auto_delete && it.delayed == 0)
             && self.exchanges.count(BindingList::From(source)) == 0
         {
             self.remove_routing_object(source);
@@ -186,6 +188,14 @@ impl Catalog {
             traffic.published = traffic.published.wrapping_add(messages);
             traffic.unroutable = traffic.unroutable.wrapping_add(unroutable);
             self.changes.dirty_keys.insert(record);
+        }
+    }
+
+    /// Counts a message into or out of a delayed exchange, unless that is deleted.
+    pub(crate) fn count_delayed(&mut self, exchange: Id, by: i64) {
+        if let Some(stored) = self.exchanges.exchange_mut(exchange) {
+            stored.delayed = stored.delayed.saturating_add_signed(by);
+            self.changes.touch(DirtyKey::Routing(exchange));
         }
     }
 

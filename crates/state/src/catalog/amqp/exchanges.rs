@@ -39,6 +39,9 @@ pub(crate) struct StoredExchange {
     pub declaration: ExchangeDeclaration,
     pub traffic: Traffic,
     pub declarers: CoOwners,
+    /// Number of messages that wait in it for their delay.
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub delayed: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -97,12 +100,17 @@ pub(crate) enum RoutingObject {
 #[derive(Clone, Copy)]
 pub(crate) struct Exchange<'a> {
     pub id: Id,
+    pub name: &'a str,
     pub kind: ExchangeKind,
     /// `None` if it is built in.
     pub stored: Option<&'a StoredExchange>,
 }
 
 impl Exchange<'_> {
+    pub fn is_delayed(&self) -> bool {
+        self.stored.is_some_and(|it| it.declaration.is_delayed)
+    }
+
     pub fn declaration(&self) -> ExchangeDeclaration {
         self.stored.map_or(ExchangeDeclaration::new(self.kind), |stored| stored.declaration.clone())
     }
@@ -172,7 +180,7 @@ impl Exchanges {
         if let RoutingObject::Binding(stored) = self.objects.get(&id)? { Some(stored) } else { None }
     }
 
-    /// Changes the owners of an exchange.
+    /// Changes the owners or the counts of an exchange.
     pub fn exchange_mut(&mut self, id: Id) -> Option<&mut StoredExchange> {
         if let RoutingObject::Exchange(stored) = self.objects.get_mut(&id)? { Some(stored) } else { None }
     }
@@ -197,10 +205,16 @@ impl Exchanges {
         if let Some(index) = built_in_index(name) {
             // No log gets long enough to give these ids to a command.
             let id = Id(!(u64::from(namespace.0) << 8 | index as u64));
-            return Some(Exchange { id, kind: BUILT_IN_EXCHANGES[index].1, stored: None });
+            let (name, kind) = BUILT_IN_EXCHANGES[index];
+            return Some(Exchange { id, name, kind, stored: None });
         }
         let id = *self.names.get(&namespace)?.get(name)?;
-        self.exchange(id).map(|stored| Exchange { id, kind: stored.declaration.kind, stored: Some(stored) })
+        self.exchange(id).map(|stored| Exchange {
+            id,
+            name: &stored.name,
+            kind: stored.declaration.kind,
+            stored: Some(stored),
+        })
     }
 
     pub fn find_mut(&mut self, namespace: NamespaceId, name: &str) -> Option<(Id, &mut StoredExchange)> {

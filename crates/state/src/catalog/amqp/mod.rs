@@ -8,4 +8,6 @@ mod exchange_changes;
 pub(crate) mod exchanges;
 pub(crate) mod lengths;
 pub(crate) mod parked;
+pub(crate) mod policies;
+mod policy_changes;
 mod queue_use;

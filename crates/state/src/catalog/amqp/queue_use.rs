@@ -115,12 +115,23 @@ impl Catalog {
         if is_excluded { Err(RoutingError::ExclusiveUse.into()) } else { Ok(()) }
     }
 
+    /// The only consumer that a queue with a single active consumer may lease to. It is the oldest. In a quorum queue it is the
+    /// oldest with the highest priority, and waits until the others have settled their messages.
+    fn active_consumer(&self, key: u32) -> Option<Id> {
+        if self.destinations.get(key).declared().is_some_and(|it| !it.rules.has_quorum_defaults) {
+            return self.subscribed_to(key).next();
+        }
+        let subscribed = || self.subscribed_to(key).filter_map(|id| Some((id, self.consumers.get(id)?)));
+        let (active, _) = subscribed().min_by_key(|(_, it)| std::cmp::Reverse(it.bound.map_or(0, |it| it.priority)))?;
+        subscribed().all(|(id, it)| id == active || it.held == 0).then_some(active)
+    }
+
     /// The consumers that the queue at `key` may lease to, in turn, each with its priority.
     pub(crate) fn takers(&self, key: u32) -> impl Iterator<Item = (i32, Id)> {
         let queue = self.destinations.get(key);
-        let active = self.has_single_active_consumer(key).then(|| self.subscribed_to(key).next()).flatten();
+        let active = self.has_single_active_consumer(key).then(|| self.active_consumer(key));
         let in_turn = self.consumers.in_turn(queue.log_id(), queue.queue().map_or(Id(0), |it| it.last_served));
-        in_turn.filter(move |(_, id)| active.is_none_or(|active| active == *id))
+        in_turn.filter(move |(_, id)| active.is_none_or(|active| active == Some(*id)))
     }
 
     /// The nack by which a bound consumer gives back what it has delivered. Only a delivery limit counts that as an attempt.

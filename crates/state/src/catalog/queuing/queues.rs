@@ -176,6 +176,9 @@ impl Catalog {
         let key = self.add_destination(id, Role::Queue, account, name);
         let queue = Box::new(Queue { settings, ..Queue::default() });
         self.destinations.change_policy(key, |details| details.queue = Some(queue));
+        if self.access.namespaces.get(&account.0).is_some_and(|it| !it.record.policies.all().is_empty()) {
+            self.created_queues.push(self.destinations.get(key).log_id());
+        }
         key
     }
 

@@ -2,6 +2,8 @@
 //!
 //! A queue can make publishers wait only if every step of some path to it may.
 
+use restante_proto::limits::MATCHING_STEPS_PER_UNIT;
+use restante_proto::routing::PolicySubject;
 use std::cell::OnceCell;
 
 use restante_proto::limits::{FANOUT_MAX, OBJECT_COST_BYTES, ROUTE_UNITS_MAX};
@@ -165,10 +167,26 @@ impl<'a> Search<'a> {
                 }
             }
         }
-        if self.queues.len() + self.pending.len() == before
-            && let Some(stored) = exchange.stored
+        if self.queues.len() + self.pending.len() == before {
+            match exchange.stored.filter(|it| it.declaration.alternate.is_some()) {
+                Some(stored) => self.follow_alternate(stored, path),
+                // A topic's subscribers are no bindings, so its messages would all count as unmatched.
+                None if self.message.entry == Entry::FromTopic && exchange.name == TOPIC_EXCHANGE => {}
+                None => self.follow_policy(exchange.name, path),
+            }
+        }
+    }
+
+    /// Follows the alternate exchange that a policy sets. It needs no user's permissions, and therefore does not cross to a topic.
+    fn follow_policy(&mut self, exchange: &str, path: WhenFull) {
+        let Some(policies) = self.catalog.policies(self.message.namespace).filter(|it| it.has_alternates()) else {
+            return;
+        };
+        self.work.spend(policies.steps(exchange, PolicySubject::Exchange) / MATCHING_STEPS_PER_UNIT);
+        if let Some(alternate) = policies.find(exchange, PolicySubject::Exchange).and_then(|it| it.alternate_exchange())
         {
-            self.follow_alternate(stored, path);
+            self.trace_alternate(exchange, alternate, true);
+            self.pass_on(alternate, path, false);
         }
     }
 
@@ -176,12 +194,12 @@ impl<'a> Search<'a> {
         let catalog = self.catalog;
         let Some(alternate) = &stored.declaration.alternate else { return };
         let isolates = catalog.rules().isolates_targets();
-        self.trace_alternate(stored, alternate, false);
+        self.trace_alternate(&stored.name, alternate, false);
         for grants in Owners::of_alternate(stored).grants(catalog) {
             self.work.spend(1 + grants.check_units(alternate) / 8);
             let manages = || !isolates || grants.allows(Action::Manage, Kind::Exchange, &stored.name);
             let Some(step) = policy(may_use_alternate(&grants, stored), manages, path) else { continue };
-            self.trace_alternate(stored, alternate, true);
+            self.trace_alternate(&stored.name, alternate, true);
             if alternate.is_empty() {
                 self.visit_default(Some(&grants), step);
                 continue;
@@ -194,17 +212,21 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn trace_alternate(&mut self, stored: &StoredExchange, alternate: &str, is_permitted: bool) {
+    fn trace_alternate(&mut self, of: &str, alternate: &str, is_permitted: bool) {
         if !self.message.is_traced {
             return;
         }
-        let exists = alternate.is_empty() || self.catalog.exchanges.find(stored.namespace, alternate).is_some();
+        let exists = alternate.is_empty() || self.catalog.exchanges.find(self.message.namespace, alternate).is_some();
         let status = match (is_permitted, exists) {
             (false, _) => DryRunStatus::Suspended,
             (true, false) => DryRunStatus::NoSuchExchange,
             (true, true) => DryRunStatus::Followed,
         };
-        self.trace.push(Traced::Alternate { of: stored.name.clone(), to: alternate.into(), status });
+        self.trace.extend(restante_proto::Name::new(of).map(|of| Traced::Alternate {
+            of,
+            to: alternate.into(),
+            status,
+        }));
     }
 
     /// Adds the queues that the keys name, as far as the `owner` of the route may send to them.

@@ -1,5 +1,6 @@
 //! Finds the targets of a message, on both sides of the crossing between topics and `amq.topic`.
 
+use restante_proto::Id;
 use restante_proto::limits::FANOUT_MAX;
 use restante_proto::messaging::sharing::WhenFull;
 use restante_proto::routing::headers::Envelope;
@@ -142,6 +143,19 @@ fn add_crossed(catalog: &Catalog, found: &mut Found, mut crossed: Found) {
         found.targets.append(&mut crossed.targets);
         bindings::merge(catalog, &mut found.targets);
     }
+}
+
+/// The targets of a message whose delay in `exchange` has ended. Like a dead letter, it never crosses to a topic.
+pub(crate) fn for_delayed(
+    catalog: &Catalog,
+    exchange: Id,
+    Routed { namespace, sender, head, .. }: Routed<'_>,
+) -> Found {
+    let keys = Vec::from_iter(Envelope::of(head).keys());
+    let entry = Entry::Published { may_cross: false };
+    let message = Message { namespace, entry, keys: &keys, head, sender: Some(sender), is_traced: false };
+    let found = catalog.exchanges.exchange(exchange).and_then(|it| bindings::find(catalog, &it.name, message));
+    found.map(|(found, _)| found).unwrap_or_default()
 }
 
 /// The targets of a dead letter with this `route`, or `None` if its exchange does not exist. It never crosses to a topic.

@@ -20,7 +20,7 @@ mod targets;
 pub(crate) mod trace;
 
 pub(crate) use self::find::{
-    Routed, crosses, crosses_to_bindings, for_dead_letter, for_exchange, for_topic, matches_binding,
+    Routed, crosses, crosses_to_bindings, for_dead_letter, for_delayed, for_exchange, for_topic, matches_binding,
 };
 pub(crate) use self::subscriptions::PublishChecks;
 pub(crate) use self::targets::{Found, Load, Route, Target, Traced, Verdict};

@@ -43,9 +43,9 @@ impl<'a> Owners<'a> {
         Self::new(exchange.owner, &exchange.declarers)
     }
 
-    /// `None` unless the queue has a dead-letter exchange.
+    /// `None` unless a user has chosen the queue's dead-letter exchange.
     pub fn of_dead_letter_exchange(queue: &'a Destination) -> Option<Self> {
-        let declared = queue.dead_letter_exchange().and(queue.declared())?;
+        let declared = queue.dead_letter_exchange().and(queue.declared()).filter(|it| !it.rules.has_policy_route)?;
         Some(Self::new(declared.owner, &declared.declarers).edited_by(&declared.editors))
     }
 
@@ -102,6 +102,9 @@ fn may_read_dead_letters(catalog: &Catalog, grants: &Grants, queue: &Destination
 /// exchange. A queue whose exchange was removed still passes on what it has routed before.
 pub(crate) fn may_dead_letter(catalog: &Catalog, queue: &Destination, named: &[&Name]) -> bool {
     let Some(declared) = queue.declared() else { return false };
+    if declared.rules.has_policy_route {
+        return true;
+    }
     let exchange = queue.dead_letter_exchange().filter(|_| named.is_empty()).unwrap_or_default();
     Owners::new(declared.owner, &declared.declarers).edited_by(&declared.editors).grants(catalog).any(|grants| {
         may_read_dead_letters(catalog, &grants, queue)

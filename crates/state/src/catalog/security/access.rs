@@ -2,6 +2,7 @@
 //!
 //! Only hashes of passwords and tokens are stored. The broker computes and compares them.
 
+use crate::catalog::amqp::policies::Policies;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::LazyLock;
@@ -63,6 +64,8 @@ pub(crate) struct NamespaceRecord {
     /// See [`NamespaceInfo::unroutable`](restante_proto::security::access::NamespaceInfo::unroutable).
     #[serde(default, with = "restante_proto::release::v0_4")]
     pub unroutable: u64,
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub policies: Policies,
 }
 
 #[derive(Debug)]
@@ -137,6 +140,8 @@ impl Token {
 pub(crate) struct Access {
     pub summary: Summary,
     pub namespaces: BTreeMap<NamespaceId, Namespace>,
+    /// Those whose queues have yet to get a change of their policies.
+    pub applying_policies: BTreeSet<NamespaceId>,
     pub by_name: BTreeMap<Name, NamespaceId>,
     pub tokens: BTreeMap<TokenId, Token>,
     tokens_by_user: BTreeSet<(NamespaceId, Name, TokenId)>,
@@ -148,6 +153,7 @@ impl Default for Access {
         let mut access = Self {
             summary: Summary::default(),
             namespaces: BTreeMap::new(),
+            applying_policies: BTreeSet::new(),
             by_name: BTreeMap::new(),
             tokens: BTreeMap::new(),
             tokens_by_user: BTreeSet::new(),
@@ -164,6 +170,7 @@ impl Default for Access {
                 traffic: BTreeMap::new(),
                 crosses_topics: false,
                 unroutable: 0,
+                policies: Policies::default(),
             },
         );
         access
@@ -174,6 +181,7 @@ impl Access {
     /// Adds a namespace without users and roles. Returns `false` if another one has its name.
     pub fn insert_namespace(&mut self, id: NamespaceId, record: NamespaceRecord) -> bool {
         let is_unique = *self.by_name.entry(record.name.clone()).or_insert(id) == id;
+        self.applying_policies.extend(record.policies.sweep.as_ref().map(|_| id));
         self.namespaces.insert(id, Namespace { record, roles: BTreeMap::new(), users: BTreeMap::new() });
         is_unique
     }

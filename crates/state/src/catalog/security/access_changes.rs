@@ -350,7 +350,15 @@ impl Catalog {
         let crosses_topics = self.rules().crosses_topics();
         self.access.insert_namespace(
             NamespaceId(id),
-            NamespaceRecord { name, quotas, deleted_users, traffic: Default::default(), crosses_topics, unroutable: 0 },
+            NamespaceRecord {
+                name,
+                quotas,
+                deleted_users,
+                traffic: Default::default(),
+                crosses_topics,
+                unroutable: 0,
+                policies: Default::default(),
+            },
         );
         Ok(AccessKey::Namespace(NamespaceId(id)))
     }

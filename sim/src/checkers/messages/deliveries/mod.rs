@@ -14,7 +14,7 @@ use bytes::Bytes;
 use restante_model::Stored;
 use restante_proto::ErrorCode;
 use restante_proto::request::command::{Headers, decode_content, encode_content};
-use restante_proto::routing::headers::COPY_KEY;
+use restante_proto::routing::headers::{COPY_KEY, DELAY, negate_delay};
 use restante_proto::wire::client;
 
 use super::receipts;
@@ -52,7 +52,11 @@ pub(in crate::checkers) fn shows(
     mut metadata: client::Delivery,
     content: &Bytes,
 ) -> bool {
-    let (mut headers, payload) = decode_content(content).unwrap_or_default();
+    // The AMQP checker verifies which messages have their delay negated.
+    let is_negated = seen.headers.iter().flatten().any(|(name, value)| name == DELAY && value.starts_with('-'));
+    let negated = negate_delay(content).filter(|_| is_negated).map(Bytes::from);
+    metadata.content_bytes = negated.as_ref().map_or(metadata.content_bytes, |it| it.len() as u32);
+    let (mut headers, payload) = decode_content(negated.as_ref().unwrap_or(content)).unwrap_or_default();
     // No client may see the keys of `BCC`.
     if headers.extract_if(.., |(name, _)| name == COPY_KEY).count() > 0 {
         metadata.content_bytes = (encode_content(&headers, &[]).len() + payload.len()) as u32;
