@@ -1,9 +1,13 @@
 """Starts RabbitMQ and Restante on fixed ports, so use it only in a network namespace."""
 
+import base64
+import json
 import os
 import socket
 import subprocess
 import tempfile
+import urllib.error
+import urllib.request
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -19,15 +23,30 @@ def speaks_amqp(port):
         return connection.recv(1) == b"\x01"
 
 
-class RabbitMQ:
-    """One node with its default settings, from the conda environment in RABBITMQ_PREFIX."""
+def api(port, method, path, body=None, login="guest:guest"):
+    """Sends a request to the management API, and returns the status and the parsed body."""
+    headers = {"Authorization": f"Basic {base64.b64encode(login.encode()).decode()}", "Content-Type": "application/json"}
+    data = None if body is None else json.dumps(body).encode()
+    request = urllib.request.Request(f"http://127.0.0.1:{port}/api/{path}", data, headers, method=method)
+    try:
+        response = urllib.request.urlopen(request, timeout=60)
+    except urllib.error.HTTPError as error:
+        response = error
+    with response:
+        return response.status, json.loads(response.read() or "null")
 
-    def __init__(self, port):
+
+class RabbitMQ:
+    """One node with its default settings, from the conda environment in RABBITMQ_PREFIX. Its management API is on `api_port`."""
+
+    def __init__(self, port, plugins=()):
         self.port = port
+        self.api_port = port + 10000
         home = Path(tempfile.mkdtemp())
         prefix = os.environ["RABBITMQ_PREFIX"]
-        (home / "rabbitmq.conf").write_text(f"listeners.tcp.1 = 127.0.0.1:{port}\nlog.file.level = critical\n")
-        (home / "plugins").write_text("[].\n")
+        settings = f"listeners.tcp.1 = 127.0.0.1:{port}\nmanagement.tcp.port = {self.api_port}\nlog.file.level = critical\n"
+        (home / "rabbitmq.conf").write_text(settings)
+        (home / "plugins").write_text(f"[{','.join(['rabbitmq_management', *plugins])}].\n")
         environment = {
             "HOME": home,
             "LANG": "C.UTF-8",
@@ -44,7 +63,7 @@ class RabbitMQ:
         }
         program = f"{prefix}/lib/rabbitmq/sbin/rabbitmq-server"
         self.process = subprocess.Popen([program], env=environment, cwd=home, stdout=subprocess.DEVNULL)
-        wait_until("RabbitMQ answers", lambda: speaks_amqp(port))
+        wait_until("RabbitMQ answers", lambda: speaks_amqp(port) and api(self.api_port, "GET", "overview"))
 
     def close(self):
         self.process.kill()
@@ -52,9 +71,9 @@ class RabbitMQ:
 
 
 @contextmanager
-def restante_cluster(first_port):
-    """Yields three servers on consecutive ports. None may exit by itself."""
+def restante_cluster(first_port, **options):
+    """Yields three servers on consecutive ports. None may exit by itself. `options` are those of `harness.Cluster`."""
     addresses = {name: f"127.0.0.1:{port}" for port, name in enumerate("abc", first_port)}
-    with harness.Cluster(addresses=addresses, arguments=["--max-payload=16MiB"], timeout=180) as cluster:
+    with harness.Cluster(addresses=addresses, arguments=["--max-payload=16MiB"], timeout=180, **options) as cluster:
         yield cluster
         cluster.check_running()

@@ -129,7 +129,8 @@ class Application:
 
 def check_celery(application):
     assert application.start("checks", "python3 celery_app.py check", application.entrance).wait() == 0
-    application.start("flower", f"FLOWER_UNAUTHENTICATED_API=true {CELERY} flower --port=5555", application.entrance)
+    api = "http://guest:guest@127.0.0.1:8080/api/"
+    application.start("flower", f"FLOWER_UNAUTHENTICATED_API=true {CELERY} flower --port=5555 --broker-api={api}", application.entrance)
 
     def flower(path):
         with urllib.request.urlopen(f"http://127.0.0.1:5555/api/{path}", timeout=30) as response:
@@ -137,6 +138,8 @@ def check_celery(application):
 
     wait_until("Flower shows the workers", lambda: len(flower("workers?refresh=1")) == 3)
     wait_until("Flower shows a task", lambda: application.send("job", 1) or flower("tasks?state=SUCCESS"))
+    # The workers hold the 40 countdowns of the check.
+    wait_until("Flower shows the queue's length", lambda: [it["messages"] for it in flower("queues/length")["active_queues"]] == [40])
     application.kill("flower")
 
 

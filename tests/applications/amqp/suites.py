@@ -22,7 +22,6 @@ SOURCES = Path(sys.argv[1])
 
 # Patterns of test names, and the feature that they need.
 OUT_OF_SCOPE = {
-    r"::test_transaction_simple_|^TestIntegrationTx": "transactions",
     r"::test_wrong_credentials": "a refused login on a cluster that runs without --auth",
     # With another name, these check nothing and leak their connection.
     r"^Test(IntegrationRecoverNotImplemented|RabbitMQQueueTTLGet|RabbitMQQueueNackMultipleRequeue)$": "the product name RabbitMQ",
