@@ -153,6 +153,8 @@ reasons! {
         Receipt: "it is a receipt for a closed producer",
         Released: "its wait for other jobs ended",
         Rerouted: "it was dead-lettered through an exchange",
+        Forwarded: "the bridge took it from a queue",
+        Cleared: "it is a last value that an operator deleted",
     }
 }
 
@@ -179,6 +181,7 @@ reasons! {
         Deleted: "its destination was deleted",
         Cancelled: "it was cancelled",
         Replaced: "a later message has its key",
+        Forwarded: "a bridge took it",
     }
 }
 

@@ -2,6 +2,7 @@
 //! decides whether an actor has it.
 
 use bytes::Bytes;
+use restante_proto::bridge::{Bridge, BridgeChange, BridgeSource, BridgeTarget, BufferPolicy, Direction, END_PREFIX};
 use restante_proto::job::declaration::ReleaseChange;
 use restante_proto::job::search::JobAction;
 use restante_proto::messaging::consumer::{Attach, ConsumerSource};
@@ -171,6 +172,7 @@ pub fn message(to: &Target<'_>, content: &Bytes) -> Vec<Need> {
         }
         Target::Topic(name) => vec![on(Publish, Topic, name)],
         Target::Broadcast => vec![Need::OnAll(Send, Client)],
+        Target::Position(_) => vec![],
         Target::AckAndSend(request) => return ack_and_send(request, content.clone()),
     };
     let (headers, _) = decode_content(content).unwrap_or_default();
@@ -355,7 +357,50 @@ pub fn operation(operation: &Operation) -> Vec<Need> {
         }
         Operation::Access(change) => vec![access_change(change)],
         Operation::Routing { connection, change } => routing_change(*connection, change),
+        Operation::Bridge { name, change } => bridge_change(name, change),
     }
+}
+
+pub(crate) fn bridge_change(name: &str, change: &BridgeChange) -> Vec<Need> {
+    let more = match change {
+        BridgeChange::Put(bridge) if bridge.direction == Direction::Inbound => bridge_target(bridge),
+        BridgeChange::Put(bridge) => bridge_source(&bridge.source, bridge.when_full),
+        BridgeChange::OpenEnd(Some(feed)) => bridge_source(&feed.source, feed.when_full),
+        _ => vec![],
+    };
+    [vec![on_end(Manage, name)], more].concat()
+}
+
+/// `action` on the end of the bridge `name`.
+fn on_end(action: Action, name: &str) -> Need {
+    Need::On(action, Client, format!("{END_PREFIX}{name}"))
+}
+
+/// What it takes to read the source of a bridge.
+fn bridge_source(source: &BridgeSource, policy: BufferPolicy) -> Vec<Need> {
+    let when_full = if policy == BufferPolicy::Reject { WhenFull::Reject } else { WhenFull::Skip };
+    match source {
+        BridgeSource::Topics(filters) => filters.iter().flat_map(|filter| subscribe(filter, when_full)).collect(),
+        BridgeSource::Retained(topic) => vec![on(Subscribe, Topic, topic)],
+        BridgeSource::Queue(queue) => vec![on(Consume, Queue, queue)],
+    }
+}
+
+/// What it takes to send all that an inbound bridge can bring.
+fn bridge_target(bridge: &Bridge) -> Vec<Need> {
+    let (strip, prefix) = match &bridge.target {
+        BridgeTarget::Topic(topic) => return vec![on(Publish, Topic, topic)],
+        BridgeTarget::Queue(queue) => return vec![on(Send, Queue, queue)],
+        BridgeTarget::Topics { strip, prefix } => (strip, prefix),
+    };
+    let filters = match &bridge.source {
+        BridgeSource::Retained(topic) => std::slice::from_ref(topic),
+        source => source.filters(),
+    };
+    let levels = |name: &Name| Vec::from_iter(name.split('.').map(str::to_owned));
+    let [strip, prefix] = [strip, prefix].map(|name| name.as_ref().map_or(Vec::new(), levels));
+    let mapped = |own: Vec<String>| [&prefix, own.strip_prefix(&strip[..]).unwrap_or(&own)].concat().join(".");
+    filters.iter().map(|filter| Need::On(Publish, Topic, mapped(levels(filter)))).collect()
 }
 
 /// What it takes to publish to an exchange. For the default exchange, the key names a queue.
@@ -442,7 +487,8 @@ pub fn query(query: &Query) -> Vec<Need> {
         Query::Why(WhySubject::Job(job)) => vec![Need::Jobs(job.queue.clone())],
         Query::Why(WhySubject::Queue(queue)) => vec![on(Monitor, Queue, queue)],
         Query::Why(WhySubject::Inbox(client)) => vec![on(Monitor, Client, client)],
-        Query::Workers { .. } => vec![],
+        Query::Workers { .. } | Query::Bridges { .. } | Query::Remotes => vec![],
+        Query::Bridge(name) | Query::Why(WhySubject::Bridge(name)) => vec![on_end(Monitor, name)],
         Query::Jobs(search) => vec![on(Consume, Queue, &search.queue)],
         Query::LastValue(topic) | Query::LastWithKey { topic, .. } => vec![on(Subscribe, Topic, topic)],
         Query::NamespaceStatus | Query::Presence { .. } | Query::Overview(_) => vec![],

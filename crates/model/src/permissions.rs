@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use restante_proto::bridge::is_end_name;
 use restante_proto::messaging::internal::{ANONYMOUS, requester_of};
 use restante_proto::messaging::mqtt_topic::{bridge_of, respell};
 use restante_proto::messaging::session::{
@@ -311,6 +312,9 @@ impl Model {
     }
 
     fn permits_name(&self, actor: &Actor, action: Action, kind: Kind, name: &str) -> bool {
+        // A user who may manage the end of a bridge may read its buffer and fill its dead-letter queue.
+        let is_of_end = kind == Kind::Client && is_end_name(name) && matches!(action, Action::Send | Action::Consume);
+        let action = if is_of_end { Action::Manage } else { action };
         let wanted = Rule::plain(action, kind, name, false);
         let (Kind::Queue, Some(origin)) = (kind, name.strip_suffix(".dlq")) else {
             return self.has_rule(actor, &wanted);
@@ -579,13 +583,21 @@ impl Model {
         chosen.unwrap_or_else(|| default_dead_letter_queue(&of.name, of.is_inbox()))
     }
 
-    /// Returns `client`, unless it has the session of another user and the actor is not an administrator.
+    /// Returns `client`, unless it has the session or the bridge of another user and the actor is not an administrator.
     ///
     /// # Errors
     /// [`ErrorCode::NotOwner`] in that case.
     pub fn usable_inbox<'a>(&self, actor: &Actor, client: &'a Destination) -> Result<&'a Destination, ErrorCode> {
         let is_own = self.sessions.get(&client.id).is_none_or(|session| Owner::of(actor).may_use(&session.owner));
-        ensure(is_own || self.is_admin(actor), ErrorCode::NotOwner).map(|()| client)
+        ensure(is_own || self.is_admin(actor), ErrorCode::NotOwner)?;
+        self.check_bridge_owner(actor, client).map(|()| client)
+    }
+
+    /// Checks that `client` is not the end of another owner's bridge, unless the actor is an administrator. One that was made without
+    /// authentication has every permission, so it is not open to users either.
+    pub(crate) fn check_bridge_owner(&self, actor: &Actor, client: &Destination) -> Result<(), ErrorCode> {
+        let is_own = client.bridge.is_none() || Owner::of(actor) == client.account;
+        ensure(is_own || self.is_admin(actor), ErrorCode::NotOwner)
     }
 
     /// The actor's permissions as text, in alphabetical order.

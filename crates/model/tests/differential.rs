@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use restante_model::differential::{check, check_routing};
+use restante_model::differential::{check, check_bridges, check_routing};
 use restante_model::{Event, Occurrence, Removal, Response, Slot, Stop, WaitEnd, Work};
 use restante_proto::job::dependencies::BadRelation;
 use restante_proto::queue::LeaseStatus;
@@ -37,6 +37,14 @@ proptest! {
     ) {
         check_routing(mix, &history);
     }
+
+    #[test]
+    fn histories_with_bridges_match_the_model(
+        mix in any::<u64>().no_shrink(),
+        history in prop::collection::vec(any::<u64>().no_shrink(), 0..300),
+    ) {
+        check_bridges(mix, &history);
+    }
 }
 
 /// Guards against a generator whose commands are mostly rejected.
@@ -50,7 +58,8 @@ fn histories_reach_every_cause() {
     let mut waits = BTreeSet::new();
     let steps = (0..32).flat_map(|mix| check(mix, &Vec::from_iter((mix * 1000..).take(300))));
     let routed = (0..8).flat_map(|mix| check_routing(mix, &Vec::from_iter((mix * 1000..).take(300))));
-    for event in steps.chain(routed).flat_map(|step| step.events) {
+    let bridged = (0..12).flat_map(|mix| check_bridges(mix, &Vec::from_iter((mix * 1000..).take(300))));
+    for event in steps.chain(routed).chain(bridged).flat_map(|step| step.events) {
         features.extend(feature(&event));
         match event {
             Event::Stored { cause, .. } => arrivals.insert(cause),
@@ -80,7 +89,8 @@ fn histories_reach_every_cause() {
         "slot",
     ];
     let of_incidents = ["discarded", "paused", "requeued", "retried", "timed out"];
-    assert_eq!(features, BTreeSet::from_iter(all.into_iter().chain(of_jobs).chain(of_incidents)));
+    let of_bridges = ["fenced", "job stays", "too large"];
+    assert_eq!(features, BTreeSet::from_iter(all.into_iter().chain(of_jobs).chain(of_incidents).chain(of_bridges)));
     assert_eq!(Vec::from_iter(waits), WaitEnd::ALL);
 }
 
@@ -92,7 +102,8 @@ fn histories_stop_every_kind_of_work() {
     for mix in 0..500 {
         let history = Vec::from_iter((mix * 1000..).take(300));
         let routed = if mix % 4 == 0 { check_routing(mix, &history) } else { Vec::new() };
-        for event in check(mix, &history).into_iter().chain(routed).flat_map(|step| step.events) {
+        let bridged = if missing.contains(&Work::Forwarding) { check_bridges(mix, &history) } else { Vec::new() };
+        for event in check(mix, &history).into_iter().chain(routed).chain(bridged).flat_map(|step| step.events) {
             if let Event::Stopped { work } = event {
                 missing.remove(&work);
             }
@@ -104,7 +115,7 @@ fn histories_stop_every_kind_of_work() {
     panic!("no history has stopped {missing:?}");
 }
 
-/// The feature of jobs or schedules that an event shows.
+/// The feature of jobs, schedules or bridges that an event shows.
 fn feature(event: &Event) -> Option<&'static str> {
     Some(match event {
         Event::Sent { repeats_key: true, .. } => "known key",
@@ -118,6 +129,11 @@ fn feature(event: &Event) -> Option<&'static str> {
             BadRelation::NotOwner => "not owner",
             BadRelation::TooManyDependents => return None,
         },
+        Event::Sent { result: Ok(SendOutcome::Rejected(SendRejection::PositionMismatch)), .. } => "fenced",
+        Event::Sent { result: Ok(SendOutcome::Rejected(SendRejection::LargerThanQueue)), .. } => "too large",
+        Event::Leased { stored, .. } if stored.history.last_error.iter().any(|it| it.starts_with("a bridge")) => {
+            "job stays"
+        }
         Event::LeaseStopped { stop: Stop::Requeue, .. } => "requeued",
         Event::LeaseStopped { stop: Stop::Timeout, .. } => "timed out",
         Event::CancelledLeft { retried: true, .. } => "retried",

@@ -9,6 +9,7 @@
 //! * [`queue`]: queue settings, leases, acks and nacks.
 //! * [`job`]: the state and result of a job, schedules, and the releases of applications.
 //! * [`routing`]: the exchanges, bindings, declared queues and connections of AMQP.
+//! * [`bridge`]: the bridges to other clusters and brokers.
 //! * [`security`]: credentials, permissions, and the management of users and namespaces.
 //! * [`limits`]: protocol limits, quotas, and the shares of namespaces and users.
 //! * [`monitoring`]: the cluster's health, problems and events, sorted listings, and the rates of the last hour.
@@ -18,6 +19,7 @@
 //! A type that derives `ToSchema` under the feature `openapi` is also served as JSON by `/v1` and the CLI. Its field
 //! names are part of that API, and its doc comments become descriptions in the OpenAPI document, so they have no links.
 
+pub mod bridge;
 pub mod job;
 mod json;
 pub mod limits;

@@ -633,9 +633,14 @@ pub enum SendRejection {
     /// The queue has reached its declared length limit, and rejects publishes. Only the producer of a connection gets this.
     #[error("the queue has reached its x-max-length or x-max-length-bytes; consume its messages")]
     LengthLimit,
-    /// The message would not fit a queue even if that were empty. Only the producer of a connection gets this.
+    /// The message would not fit a queue even if that were empty. Only the producer of a connection or of a bridge gets this.
     #[error("the message is larger than a queue's byte limit; send less, or raise the limit with `restante queue set`")]
     LargerThanQueue,
+    /// The sender is a bridge's end, and the producer does not hold its [position](crate::bridge::Position).
+    #[error(
+        "an earlier send was rejected, or another producer has taken the bridge's position; read the position again"
+    )]
+    PositionMismatch,
 }
 
 /// A payload that exceeds a server's limit.
@@ -841,8 +846,11 @@ pub enum ErrorCode {
         /// The limit that was reached.
         limit: u64,
     },
-    /// The name is that of the anonymous sender or has the form of a reply inbox's name, which clients cannot have.
-    #[error("`anonymous` and names that end in .replies- and 16 hexadecimal digits are reserved; choose another name")]
+    /// The name is that of the anonymous sender, or has the form of the name of a reply inbox or of a bridge's end.
+    #[error(
+        "`anonymous`, names that start with $bridge/ and names that end in .replies- and 16 hexadecimal digits are reserved; choose \
+         another name"
+    )]
     ReservedName,
     /// The command needs a higher feature level than the cluster has.
     #[error("the request needs feature level {required}, but the cluster is at {current}; upgrade all servers")]
@@ -943,7 +951,7 @@ pub enum ErrorCode {
     /// The user has lost a permission, so the server closes the connection. A new one gets the remaining permissions.
     #[error("the user's permissions have changed; reconnect")]
     PermissionsChanged,
-    /// The cursor, MQTT session, reply inbox or schedule was made by another user.
+    /// The cursor, MQTT session, reply inbox, schedule or bridge was made by another user.
     #[error(
         "that name belongs to another user; choose another one, or have an administrator find and delete it with \
          `restante usage`"
@@ -1058,6 +1066,9 @@ pub enum ErrorCode {
     /// The request breaks a rule of exchanges, bindings, declared queues or connections.
     #[error("{0}")]
     Routing(Box<crate::routing::RoutingError>),
+    /// The bridge does not exist.
+    #[error("the bridge does not exist; list them with `restante bridge list`")]
+    NoSuchBridge,
 }
 
 /// The kinds of object that access control consists of.

@@ -56,6 +56,7 @@ pub use entry::work::{Position, Work, WorkBudget, WorkLimits, WorkReport};
 pub use index::records::{BadRecord, content_key, last_catalog_key, records_version};
 pub use index::store::{MemoryStore, RecordStore, RecordVisitor};
 pub use machine::access::CredentialCounts;
+pub use machine::monitoring::ActiveBridge;
 pub use machine::state::{ApplyError, StateMachine};
 pub use read::overdue::Overdue;
 pub use read::overview::{CursorSummary, Oldest, Summary};

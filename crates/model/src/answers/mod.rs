@@ -1,6 +1,7 @@
 //! What queries return.
 
 mod access;
+mod bridges;
 mod connections;
 pub(crate) mod jobs;
 mod messages;
@@ -16,6 +17,7 @@ mod why;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use restante_proto::bridge::end_name;
 use restante_proto::messaging::retention::Bookmark;
 use restante_proto::messaging::sharing::Address;
 use restante_proto::monitoring::cluster::{Health, NamespaceStatus};
@@ -156,6 +158,14 @@ impl Model {
                 let consumers = page(self.list_workers(actor, after.as_ref()), *limit, limits::QUERY_RESULTS_MAX);
                 Answer::Workers { consumers, pollers: Vec::new() }
             }
+            Query::Bridge(name) => {
+                let info = self.client(namespace, &end_name(name)?).ok().and_then(|it| self.bridge_info(it));
+                Answer::Bridge(info.ok_or(ErrorCode::NoSuchBridge)?.into())
+            }
+            Query::Bridges { after, limit } => {
+                Answer::Bridges(page(self.list_bridges(actor, after.as_ref()), *limit, limits::QUERY_RESULTS_MAX))
+            }
+            Query::Remotes => Answer::Remotes(Vec::new()),
             Query::Why(subject) => Answer::Why(self.explain(actor, subject)?),
             Query::Cursors { topic, after, limit } => {
                 let log = self.topic_log(namespace, topic)?;

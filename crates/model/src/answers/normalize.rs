@@ -1,5 +1,6 @@
 //! Removes from an answer what the log does not determine.
 
+use restante_proto::bridge::BridgeInfo;
 use restante_proto::job::search::{JobCursor, JobDetails};
 use restante_proto::messaging::sharing::Address;
 use restante_proto::monitoring::cluster::Health;
@@ -13,6 +14,7 @@ use crate::answers::messages::PUBLISHES;
 /// Blanks what the model does not predict, so that a server's answer and the model's can be compared:
 ///
 /// - rates and the points of a history, which servers measure;
+/// - the time until a bridge's buffer is full, which depends on rates, and the remotes, which each server has in its settings;
 /// - the pollers of a queue, which servers report to each other;
 /// - the next occurrences of a schedule, which a server computes from its zone data;
 /// - ages, stalls and idle times, which grow between entries;
@@ -68,6 +70,9 @@ impl Normalizer {
                 it.recent = Default::default();
                 it.period = Default::default();
             }),
+            Answer::Bridge(bridge) => self.bridge(bridge),
+            Answer::Bridges(page) => page.items.iter_mut().for_each(|bridge| self.bridge(bridge)),
+            Answer::Remotes(remotes) => remotes.clear(),
             Answer::Inbox(inbox) => self.stats(&mut inbox.stats),
             Answer::Topic(topic) => topic.log.iter_mut().for_each(|log| self.stats(&mut log.stats)),
             Answer::Consumers(page) => page.items.iter_mut().for_each(|consumer| self.age(&mut consumer.stalled_ms)),
@@ -124,6 +129,14 @@ impl Normalizer {
         queue.paused_for_ms.take_if(|_| !self.keeps_ages);
         queue.mutes.retain(|mute| self.keeps_ages || mute.remaining_ms.is_none());
         self.stats(&mut queue.stats);
+    }
+
+    fn bridge(self, bridge: &mut BridgeInfo) {
+        self.age(&mut bridge.waiting_ms);
+        if let Some(source) = &mut bridge.source {
+            source.full_in_ms = None;
+            source.oldest_age_ms.iter_mut().for_each(|millis| self.age(millis));
+        }
     }
 
     fn cursor(self, cursor: &mut CursorInfo) {

@@ -39,7 +39,7 @@ impl Model {
         stats
     }
 
-    fn age_after(&self, of: &Destination, after: Offset) -> Option<u64> {
+    pub(super) fn age_after(&self, of: &Destination, after: Offset) -> Option<u64> {
         of.messages.iter().find(|(offset, _)| **offset > after).map(|(_, it)| self.now.elapsed.0 - it.entered_at.0)
     }
 

@@ -45,6 +45,13 @@ impl Model {
                 counted(client, self.inbox_causes(client))
             }
             WhySubject::Job(job) => vec![wait(1, self.chain(actor, job)?)],
+            WhySubject::Bridge(name) => {
+                let end = self.bridge_end(actor.namespace, name).and_then(|end| self.bridge_info(end));
+                let bridge = restante_proto::bridge::end_name(name).and(end.ok_or(ErrorCode::NoSuchBridge))?;
+                let unsent = bridge.source.map_or(0, |source| source.unsent);
+                let waits = unsent > 0 || bridge.wait.is_some() || bridge.pause.is_some();
+                Vec::from_iter(waits.then(|| wait(unsent, vec![Step::new(Cause::Bridge, None)])))
+            }
         };
         Ok(Explanation { waits, is_estimate: false })
     }
@@ -92,6 +99,7 @@ impl Model {
             Status::Waiting => match self.ready_cause(of) {
                 Cause::AllBusy if job.history.is_suspect => Cause::Isolation,
                 Cause::AllBusy if self.declined_by_all(of).concat().contains(&offset) => Cause::Declined,
+                Cause::Bridge if job.history.is_suspect || job.declined_by().is_some() => Cause::NoConsumer,
                 cause => cause,
             },
         }
@@ -114,6 +122,7 @@ impl Model {
             (0, QueueLimit::Concurrency) => Cause::ConcurrencyLimit,
             (0, QueueLimit::Results) => Cause::ResultsLimit,
             _ if self.consumers_of(of.id).into_iter().any(is_working) => Cause::AllBusy,
+            _ if self.bridges_of(of).next().is_some() => Cause::Bridge,
             _ => Cause::NoConsumer,
         }
     }

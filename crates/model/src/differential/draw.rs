@@ -163,6 +163,9 @@ impl Draw<'_> {
     }
 
     pub fn client(&self) -> Name {
+        if let Some(end) = self.end(|_| true).filter(|_| self.dice.one_in(4)) {
+            return if self.dice.one_in(8) { valid_name("$bridge/down") } else { end.name.clone() };
+        }
         self.dice.name(if self.dice.one_in(6) {
             &[ANONYMOUS, "$auto-1", "alice.replies-0123456789abcdef"]
         } else {

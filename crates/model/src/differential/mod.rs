@@ -3,6 +3,7 @@
 //! A history is a list of seeds. Each becomes a log entry, a flush, a restart or a restore, drawn to suit the state at
 //! that point, so any part of a history is one too.
 
+mod bridges;
 mod bulk;
 mod commands;
 mod connections;
@@ -52,7 +53,7 @@ type Submitted = (Actor, Bytes);
 /// If the state machine differs from the model, loses state in a restart, panics on a corrupt checkpoint, or keeps data
 /// after everything was deleted.
 pub fn check(mix: u64, history: &[u64]) -> Vec<Step> {
-    check_history(mix, history, false)
+    check_history(mix, history, Features::default())
 }
 
 /// Like [`check`], but most commands concern exchanges, declared queues and connections.
@@ -60,12 +61,27 @@ pub fn check(mix: u64, history: &[u64]) -> Vec<Step> {
 /// # Panics
 /// As for [`check`].
 pub fn check_routing(mix: u64, history: &[u64]) -> Vec<Step> {
-    check_history(mix, history, true)
+    check_history(mix, history, Features { has_routing: true, has_bridges: false })
 }
 
-fn check_history(mix: u64, history: &[u64], has_routing: bool) -> Vec<Step> {
+/// Like [`check`], but half of the commands concern bridges. Every third `mix` has routing too.
+///
+/// # Panics
+/// As for [`check`].
+pub fn check_bridges(mix: u64, history: &[u64]) -> Vec<Step> {
+    check_history(mix, history, Features { has_routing: mix.is_multiple_of(3), has_bridges: true })
+}
+
+/// The parts of the product that only some histories use.
+#[derive(Clone, Copy, Default)]
+struct Features {
+    has_routing: bool,
+    has_bridges: bool,
+}
+
+fn check_history(mix: u64, history: &[u64], features: Features) -> Vec<Step> {
     let dice = Dice::new(mix);
-    let mut run = Run::after(&dice, budget(mix), history, has_routing);
+    let mut run = Run::after(&dice, budget(mix), history, features);
     run.end(&dice);
     run.steps
 }
@@ -87,6 +103,8 @@ struct Run {
     kinds: Vec<usize>,
     /// The same for [`routing::KINDS`]. It is empty in a history without routing.
     routing_kinds: Vec<usize>,
+    /// The same for [`bridges::KINDS`].
+    bridge_kinds: Vec<usize>,
     /// Whether most commands belong to flows.
     has_many_flows: bool,
     steps: Vec<Step>,
@@ -114,6 +132,7 @@ impl Run {
             actors,
             kinds,
             routing_kinds: Vec::new(),
+            bridge_kinds: Vec::new(),
             has_many_flows: dice.one_in(4),
             steps,
         };
@@ -141,10 +160,13 @@ impl Run {
         run
     }
 
-    fn after(dice: &Dice, budget: Option<u64>, history: &[u64], has_routing: bool) -> Self {
+    fn after(dice: &Dice, budget: Option<u64>, history: &[u64], features: Features) -> Self {
         let mut run = Self::new(dice, budget);
-        if has_routing {
+        if features.has_routing {
             run.start_routing(dice);
+        }
+        if features.has_bridges {
+            run.start_bridges(dice);
         }
         for dice in history.iter().copied().map(Dice::new) {
             run.step(&dice);
@@ -165,6 +187,16 @@ impl Run {
         self.has_many_flows &= dice.one_in(2);
         let actor = draw::logged_in(dice, &self.model, &self.actors[..1]);
         let opening = Draw { dice, model: &self.model, actor: &actor }.routing_opening();
+        self.operate(dice, &actor, opening);
+    }
+
+    fn start_bridges(&mut self, dice: &Dice) {
+        for (kind, (weight, _)) in bridges::KINDS.iter().enumerate() {
+            self.bridge_kinds.extend(vec![kind; weight * dice.pick(&[1, 1, 3])]);
+        }
+        self.has_many_flows &= dice.one_in(2);
+        let actor = draw::logged_in(dice, &self.model, &self.actors[..1]);
+        let opening = Draw { dice, model: &self.model, actor: &actor }.bridge_opening();
         self.operate(dice, &actor, opening);
     }
 
@@ -282,6 +314,7 @@ impl Run {
     fn draw_command(&self, dice: &Dice, model: &Model) -> Option<Submitted> {
         let actor = draw::logged_in(dice, model, &self.actors);
         let kind = || match self.routing_kinds.is_empty() || dice.one_in(3) {
+            _ if !self.bridge_kinds.is_empty() && dice.one_in(2) => bridges::KINDS[dice.pick(&self.bridge_kinds)].1,
             true => KINDS[dice.pick(&self.kinds)].1,
             false => routing::KINDS[dice.pick(&self.routing_kinds)].1,
         };

@@ -1,7 +1,7 @@
 //! Continues a history in many ways without running it again, which would take most of a fuzzer's time.
 
-use super::Run;
 use super::draw::Dice;
+use super::{Features, Run};
 
 /// How many earlier states a prefix keeps as sources of stale ids. Every continuation copies them.
 const EARLIER_STATES: usize = 4;
@@ -10,12 +10,14 @@ const EARLIER_STATES: usize = 4;
 pub struct Prefix(Run);
 
 impl Prefix {
-    /// Runs `history` as [`check`](super::check) or [`check_routing`](super::check_routing) does, but deletes nothing.
+    /// Runs `history` as [`check`](super::check) or [`check_routing`](super::check_routing) does, but deletes nothing. Every fifth
+    /// `mix` has bridges too.
     ///
     /// # Panics
     /// If the state machine differs from the model, or loses state in a restart.
     pub fn new(mix: u64, history: &[u64], has_routing: bool) -> Self {
-        let mut run = Run::after(&Dice::new(mix), super::budget(mix), history, has_routing);
+        let features = Features { has_routing, has_bridges: mix.is_multiple_of(5) };
+        let mut run = Run::after(&Dice::new(mix), super::budget(mix), history, features);
         run.replica.flush();
         let stride = run.earlier.len().div_ceil(EARLIER_STATES);
         run.earlier = run.earlier.iter().rev().step_by(stride).cloned().collect();
@@ -53,6 +55,7 @@ impl Prefix {
             actors: run.actors.clone(),
             kinds: run.kinds.clone(),
             routing_kinds: run.routing_kinds.clone(),
+            bridge_kinds: run.bridge_kinds.clone(),
             has_many_flows: run.has_many_flows,
             steps: Vec::new(),
         }

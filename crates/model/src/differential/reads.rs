@@ -55,6 +55,9 @@ pub(super) fn compare(replica: &Replica, draw: &Draw<'_>, has_routing: bool) {
         (0..5).for_each(|_| compare_query(replica, model, &grants, &draw.query()));
         compare_query(replica, model, &grants, &Query::Routing(draw.dry_run(has_routing).into()));
         compare_query(replica, model, &grants, &draw.explanation_query());
+        if draw.end(|_| true).is_some() {
+            draw.bridge_queries().iter().for_each(|query| compare_query(replica, model, &grants, query));
+        }
         // The model does not predict standstills, but the scan must succeed in every state.
         let later = Time(model.now.elapsed.0 + draw.dice.pick(&[0, 2 * STANDSTILL_MS]));
         state.finish(Scan::standstills(&grants, later, drop)).expect("a readable checkpoint");

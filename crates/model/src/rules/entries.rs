@@ -12,7 +12,8 @@ use restante_proto::wire::frame::Frame;
 use crate::rules::delivery::leases::ConsumerOptions;
 use crate::rules::sending::producers::Numbering;
 use crate::rules::validation::is_well_formed;
-use crate::{Applied, Attachment, BatchOutcome, Bound, Cause, Model, Response, Role, Step, WorkReports};
+use crate::state::Rest;
+use crate::{Applied, Attachment, BatchOutcome, Bound, Cause, Model, Response, Role, Step, Work, WorkReports};
 
 impl Model {
     /// Applies the log entry at `index`, for a state machine that neither stops nor resumes any work.
@@ -224,6 +225,9 @@ impl Model {
                 self.expire_cancelled(id);
                 self.regroup(id);
                 self.dispatch(id);
+            } else if let Some(queue) = self.feeding_queue(&self.destinations[&id]) {
+                // A purge may have made room in the buffer.
+                self.leave(Work::Review, self.log_of(queue.id), Some(Rest::All));
             }
         }
     }

@@ -1,6 +1,7 @@
 //! What commands and timers do. A function that fails has changed nothing, unless it says otherwise.
 
 mod amqp;
+mod bridges;
 mod cluster;
 mod delivery;
 mod destinations;

@@ -1,5 +1,6 @@
 //! Requests and the request table: an operation takes effect at most once per owner and request id.
 
+use restante_proto::bridge::BridgeChange;
 use restante_proto::messaging::internal::is_reply_name;
 use restante_proto::messaging::sharing::Address;
 use restante_proto::request::command::Command;
@@ -10,7 +11,7 @@ use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{AccessKind, ErrorCode, Name, RequestId, limits};
 
 use crate::needs::{self, Need};
-use crate::state::{Owner, later, malformed, not_found};
+use crate::state::{Owner, ensure, invalid, later, malformed, not_found};
 use crate::{Applied, Event, Model, RequestKey, Response, Work};
 
 /// Whether a late copy of the operation could do harm, so that its result must be remembered.
@@ -24,6 +25,11 @@ fn is_remembered(operation: &Operation) -> bool {
             use RoutingChange::*;
             !matches!(**change, OpenConnection { .. } | CloseConnection(_) | CancelConsumer(_) | TouchQueue(_))
         }
+        Operation::Bridge { change, .. } => match &**change {
+            BridgeChange::CopyLastValues | BridgeChange::Commit { .. } => false,
+            BridgeChange::Report(report) => report.incident.is_some(),
+            _ => true,
+        },
         _ => true,
     }
 }
@@ -107,6 +113,8 @@ impl Model {
             && let Ok(client) = self.client(namespace, name)
         {
             self.usable_inbox(&call.actor, client)?;
+            let changes_feed = matches!(operation, SetInbox { .. } | Subscribe { .. } | Unsubscribe { .. });
+            ensure(!changes_feed || client.bridge.is_none(), invalid("a bridge's definition decides that"))?;
         }
         if !self.follows_release_0_3() && !matches!(operation, Routing { connection: Some(_), .. }) {
             for need in needs::operation(&operation) {
@@ -147,6 +155,7 @@ impl Model {
             Routing { connection, change } => {
                 return self.change_routing(call, request_id, connection, *change).map(Outcome::Routing);
             }
+            Bridge { name, change } => return self.change_bridge(call, &name, *change),
             ReadClock => return Ok(Outcome::Clock(self.now.elapsed)),
             Resume => self.entry.is_resuming = true,
             TakeDigest => return Ok(Outcome::DigestTaken { index: self.applied }),
@@ -187,7 +196,15 @@ impl Model {
             CommitCursor { cursor, up_to, close } => self.commit_cursor(call, &cursor, up_to, close)?,
             DeleteCursor { topic, name } => self.delete_cursor(self.topic_log(namespace, &topic)?.id, name)?,
             UpdateQuotas(changes) => self.update_quotas(changes)?,
-            Access(change) => self.change_access(call, change)?,
+            Access(change) => {
+                use AccessChange::{CreateRole, HandOver, UpdateRole, UpdateUser};
+                let may_grant =
+                    matches!(change, UpdateUser { .. } | CreateRole { .. } | UpdateRole { .. } | HandOver { .. });
+                self.change_access(call, change)?;
+                if may_grant {
+                    self.refill_all();
+                }
+            }
             Membership(change) => self.servers.change(change)?,
         }
         Ok(Outcome::Done)

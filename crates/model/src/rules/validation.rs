@@ -83,6 +83,7 @@ fn is_valid_send(to: &Target<'_>, options: SendOptions, bytes: usize) -> bool {
         Target::Topic(topic) => is_topic(topic),
         _ if options.last_value.is_some() => false,
         Target::Client(_) | Target::Queue(_) | Target::Broadcast => true,
+        Target::Position(_) => options == SendOptions::default(),
         Target::Exchange(_) => options.suits_exchange(),
         Target::Job(job) => !options.receipt && is_valid_job(job, options),
         Target::Clients(names) => (1..=limits::RECIPIENTS_MAX).contains(&names.len()),

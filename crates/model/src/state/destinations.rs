@@ -15,7 +15,7 @@ use restante_proto::security::permission::Kind;
 use restante_proto::wire::client::Delivery;
 use restante_proto::{ConsumerId, Epoch, Id, MessageId, Name, NamespaceId, Offset, Time};
 
-use crate::{Attachment, Bucket, Declared, JobRecord, Kept, Owner, Place, Regrouping, Stored, Table};
+use crate::{Attachment, BridgeEnd, Bucket, Declared, JobRecord, Kept, Owner, Place, Regrouping, Stored, Table};
 
 /// The kinds of destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +69,8 @@ pub struct Destination {
     pub queue: Queue,
     /// The part for a retained topic.
     pub topic: RetainedTopic,
+    /// Set if it is a client that is the end of a bridge.
+    pub bridge: Option<Box<BridgeEnd>>,
 }
 
 /// What a subscription is attached to.
@@ -76,7 +78,7 @@ pub struct Destination {
 pub enum Binding {
     /// An existing topic, with which it ends.
     Topic,
-    /// A filter. Only that of a session may lack wildcards.
+    /// A filter. Only that of a session or a bridge may lack wildcards.
     Filter,
 }
 
@@ -364,6 +366,14 @@ impl Destination {
             if yields { normal.pop_front() } else { high.pop_front() }
         });
         turns.collect()
+    }
+
+    /// Notes that a ready message has had its turn.
+    pub(crate) fn end_turn(&mut self, stored: &Stored) {
+        if !stored.history.is_suspect && stored.declined_by().is_none() {
+            self.queue.last_group.insert(stored.lease_priority(), stored.group);
+            self.queue.leases_in_round += u64::from(self.has_two_priorities());
+        }
     }
 
     /// Whether an earlier message has the key of the one at `offset`.

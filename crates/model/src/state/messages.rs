@@ -111,7 +111,7 @@ pub struct Stored {
     pub progress: Option<Arc<str>>,
     /// Whether it has no TTL and no part in a receipt any more, because it was moved from another destination.
     pub is_moved: bool,
-    /// Whether a session has claimed it, which ends its part in a receipt.
+    /// Whether a session or a bridge has claimed it, which ends its part in a receipt.
     pub is_claimed: bool,
     /// Whether it is a last value for a new subscription, and so counts only against the replay allowance.
     pub is_replayed: bool,

@@ -1,6 +1,7 @@
 //! The model's data, and lookups in it. All ids are the ones that clients see.
 
 mod access;
+mod bridges;
 mod clients;
 mod connections;
 mod destinations;
@@ -26,6 +27,7 @@ use restante_proto::{
 };
 
 pub use self::access::*;
+pub use self::bridges::*;
 pub use self::clients::*;
 pub use self::connections::*;
 pub use self::destinations::*;
@@ -232,6 +234,11 @@ impl Model {
     /// Looks up a client or a reply inbox by name.
     pub fn inbox(&self, namespace: NamespaceId, name: &str) -> Option<&Destination> {
         self.find(namespace, if is_reply_name(name) { Role::ReplyInbox } else { Role::Client }, name)
+    }
+
+    /// Looks up a client or a reply inbox that can be sent to. The end of a bridge cannot.
+    pub fn recipient(&self, namespace: NamespaceId, name: &str) -> Option<&Destination> {
+        self.inbox(namespace, name).filter(|it| it.bridge.is_none())
     }
 
     /// Looks up a client or a reply inbox by id. Those of other namespaces do not exist.

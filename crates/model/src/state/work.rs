@@ -100,6 +100,8 @@ work! {
     DeletedParkedLetters,
     /// Discards the cancelled jobs that a queue no longer keeps, or that a deleted queue has left: their running number.
     CancelledJobs,
+    /// Moves the ready messages of a queue into the buffers of its bridges: offset.
+    Forwarding,
 }
 
 /// A place in the order of some [`Work`]: a time in milliseconds or 0, and two numbers that break ties.

@@ -48,11 +48,13 @@ pub enum JobState {
     Forgotten,
     /// It waits for the jobs that it depends on.
     Waiting,
+    /// A bridge has taken it to another cluster. Its result does not return.
+    Forwarded,
 }
 
 impl JobState {
     /// All states, in the order of a job's life.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Waiting,
         Self::Delayed,
         Self::Blocked,
@@ -63,6 +65,7 @@ impl JobState {
         Self::DeadLettered,
         Self::Cancelled,
         Self::Expired,
+        Self::Forwarded,
         Self::Forgotten,
     ];
 
@@ -85,6 +88,7 @@ impl JobState {
             Self::Expired => "expired",
             Self::Forgotten => "forgotten",
             Self::Waiting => "waiting",
+            Self::Forwarded => "forwarded",
         }
     }
 }

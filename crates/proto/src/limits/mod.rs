@@ -554,6 +554,15 @@ pub const RESERVED_RESULTS: u64 = 65_536;
 /// Maximum number of accounts, or of their objects, in one page.
 pub const ACCOUNTS_PER_PAGE_MAX: usize = 256;
 
+/// Maximum number of topic filters of a bridge.
+pub const BRIDGE_FILTERS_MAX: usize = 64;
+/// A queue moves messages into a bridge's buffer only while that has fewer than this many.
+pub const BRIDGE_JOBS_MAX: u64 = 4096;
+/// Number of incidents that a bridge keeps.
+pub const BRIDGE_INCIDENTS_MAX: usize = 8;
+/// Maximum size of the text that says why a bridge waits, in bytes.
+pub const BRIDGE_TEXT_BYTES_MAX: usize = 512;
+
 /// Maximum encoded size of the headers of a message to an exchange, in bytes. What exceeds [`HEADERS_BYTES_MAX`] counts as payload.
 pub const ROUTED_HEADERS_BYTES_MAX: usize = 192 << 10;
 /// Maximum size of a routing key or a binding key, in bytes.

@@ -154,6 +154,9 @@ pub fn is_hidden(topic: &str, filter: &str) -> bool {
 /// The header that holds the QoS with which an MQTT client has published a message.
 pub const QOS_HEADER: &str = "mqtt-qos";
 
+/// Header with the value `true` if an MQTT message was published with the retain flag.
+pub const RETAIN_HEADER: &str = "mqtt-retain";
+
 /// Whether the message with this `content` was published at QoS 0. The MQTT adapter puts [`QOS_HEADER`] first, so no other
 /// header is read.
 pub fn is_at_most_once(content: &[u8]) -> bool {

@@ -7,6 +7,7 @@ use serde::de::{self, SeqAccess, Visitor};
 use serde::ser::SerializeTuple;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::bridge::Advance;
 use crate::job::dependencies::JobTarget;
 use crate::limits;
 
@@ -133,6 +134,8 @@ pub enum Target<'a> {
     /// An exchange, which routes by the [headers](crate::routing::headers). The empty name is the default exchange.
     /// The options may hold only a TTL, a priority, `mandatory` and an idempotency key.
     Exchange(&'a str),
+    /// The position of the sender, which is a bridge's destination end. The send has neither options nor a payload.
+    Position(Arc<Advance>),
 }
 
 /// The recipients of a message. The owned form of [`Target`].
@@ -154,6 +157,8 @@ pub enum Recipients {
     Job(Arc<JobTarget>),
     /// An exchange, which routes by the [headers](crate::routing::headers). The empty name is the default exchange.
     Exchange(String),
+    /// The position of the sender, which is a bridge's destination end. The send has neither options nor a payload.
+    Position(Arc<Advance>),
 }
 
 impl Recipients {
@@ -173,6 +178,7 @@ impl Recipients {
             Self::AckAndSend(operation) => Target::AckAndSend(operation.clone()),
             Self::Job(job) => Target::Job(job.clone()),
             Self::Exchange(name) => Target::Exchange(name),
+            Self::Position(advance) => Target::Position(advance.clone()),
         }
     }
 
@@ -188,6 +194,7 @@ impl Recipients {
             Self::Broadcast => 8,
             Self::Job(job) => job.bytes(),
             Self::Exchange(name) => name.len() + 8,
+            Self::Position(_) => 64,
         }
     }
 }

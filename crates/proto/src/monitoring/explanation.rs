@@ -23,6 +23,8 @@ pub enum WhySubject {
     Job(JobRef),
     /// All messages in the inbox of a client.
     Inbox(Name),
+    /// The messages that a bridge has yet to forward, and what keeps it from forwarding.
+    Bridge(Name),
 }
 
 /// The closed list of reasons for which a message waits.
@@ -52,11 +54,13 @@ pub enum WaitReason {
     Limit,
     /// It was sent with a delay, and is not due yet.
     Delay,
+    /// A bridge has yet to forward it.
+    Bridge,
 }
 
 impl WaitReason {
     /// Every reason.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::NoConsumer,
         Self::AllBusy,
         Self::Paused,
@@ -68,6 +72,7 @@ impl WaitReason {
         Self::FullTarget,
         Self::Limit,
         Self::Delay,
+        Self::Bridge,
     ];
 
     /// The reason's name in the CLI and in JSON.
@@ -84,6 +89,7 @@ impl WaitReason {
             Self::FullTarget => "full_target",
             Self::Limit => "limit",
             Self::Delay => "delay",
+            Self::Bridge => "bridge",
         }
     }
 }
@@ -162,6 +168,8 @@ pub enum Cause {
     Ended,
     /// It is in a queue that the caller may not monitor.
     Hidden,
+    /// It is in the source of a bridge, or in a queue that only bridges take messages from.
+    Bridge,
 }
 
 impl Cause {
@@ -181,6 +189,7 @@ impl Cause {
             Self::FullTarget => WaitReason::FullTarget,
             Self::ConcurrencyLimit | Self::ResultsLimit => WaitReason::Limit,
             Self::Delay => WaitReason::Delay,
+            Self::Bridge => WaitReason::Bridge,
             Self::Running | Self::Stopping | Self::DeadLettered | Self::Cancelled | Self::Ended | Self::Hidden => {
                 return None;
             }

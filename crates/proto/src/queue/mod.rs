@@ -398,6 +398,9 @@ pub struct History {
     /// Set once the message has been dead-lettered to an exchange.
     #[serde(default, with = "crate::release::v0_3")]
     pub rerouted: Option<Box<Rerouted>>,
+    /// Whether the message is a last value that an operator has deleted. Only the buffer of a bridge gets such a copy.
+    #[serde(default, with = "crate::release::v0_4")]
+    pub is_cleared: bool,
 }
 
 impl History {

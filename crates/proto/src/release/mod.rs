@@ -76,6 +76,9 @@ impl Release {
             ("RoutingQuery" | "RoutingAnswer", "DryRun") => Self::V0_4,
             ("RoutingQuery" | "RoutingAnswer", "Policies" | "PolicyEffects") | ("DelayedTo", "Exchange") => Self::V0_4,
             ("RoutingChange", "SetPolicy" | "DeletePolicy" | "SetDefaultQueueType") => Self::V0_4,
+            ("Operation" | "Query" | "Answer", "Bridge") | ("Query" | "Answer", "Bridges" | "Remotes") => Self::V0_4,
+            ("Target", "Position") | ("SendRejection", "PositionMismatch") => Self::V0_4,
+            ("ErrorCode", "NoSuchBridge") | ("JobState", "forwarded") => Self::V0_4,
             _ => Self::V0_2,
         }
     }

@@ -8,6 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::bridge::{BridgeChange, is_end_name};
 use crate::job::declaration::{Announced, Announcement, ReleaseChange};
 use crate::job::schedule::Schedule;
 use crate::job::search::{JobAction, JobChange, JobFilter};
@@ -358,6 +359,13 @@ pub enum Operation {
         /// The consumer's id.
         consumer: ConsumerId,
     },
+    /// Changes a [bridge](crate::bridge), or the end that another cluster's bridge has here.
+    Bridge {
+        /// The bridge's name.
+        name: Name,
+        /// The change.
+        change: Box<BridgeChange>,
+    },
 }
 
 /// A change to the cluster's servers.
@@ -569,6 +577,7 @@ impl Operation {
             }
             Self::Access(change) => check_access_change(checker, change),
             Self::Routing { connection, change } => change.authorize(*connection, checker),
+            Self::Bridge { name, change } => change.authorize(name, checker),
         }
     }
 
@@ -586,6 +595,7 @@ impl Operation {
             Self::Register { name, .. } if is_assigned_name(name) => Err(ErrorCode::InvalidSetting(format!(
                 "names that start with {ASSIGNED_PREFIX} are reserved for MQTT clients without an id; choose another name"
             ))),
+            Self::Register { name, .. } if is_end_name(name) => Err(ErrorCode::ReservedName),
             Self::Register { server, .. }
             | Self::AssignServer { server, .. }
             | Self::Membership(MembershipChange::AddServer { server, .. }) => {
@@ -594,6 +604,7 @@ impl Operation {
             // Reply queues need no permissions, which is safe only for exclusive queues.
             Self::CreateQueue { queue, .. } if is_reply_queue(queue) => Err(RoutingError::ReservedName.into()),
             Self::Routing { change, .. } => change.validate(),
+            Self::Bridge { name, change } => change.validate(name),
             Self::CreateQueue { settings, .. } | Self::UpdateQueue { settings, .. } => {
                 validate_settings(settings.len())
             }
@@ -698,6 +709,7 @@ impl Operation {
                 Admission::Overtakes
             }
             Self::Routing { change, .. } => change.admission(),
+            Self::Bridge { change, .. } => change.admission(),
             _ => Admission::Waits,
         }
     }
@@ -723,6 +735,7 @@ impl Operation {
             | Self::TakeDigest
             | Self::Resume
             | Self::Access(AccessChange::InstallAdminToken { .. }) => false,
+            Self::Bridge { change, .. } => change.is_remembered(),
             Self::Routing { change, .. } => !matches!(
                 **change,
                 RoutingChange::OpenConnection { .. }

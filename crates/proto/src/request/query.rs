@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::bridge::{BridgeInfo, RemoteInfo};
 use crate::job::JobInfo;
 use crate::job::dependencies::{Dependency, JobRef};
 use crate::job::schedule::ScheduleInfo;
@@ -253,6 +254,17 @@ pub enum Query {
         /// Maximum number of results.
         limit: u32,
     },
+    /// Lists the bridges, and the ends of other clusters' bridges, in name order.
+    Bridges {
+        /// Start after this name.
+        after: Option<Name>,
+        /// Maximum number of results.
+        limit: u32,
+    },
+    /// Describes a bridge, or the end of another cluster's bridge.
+    Bridge(Name),
+    /// Lists the remotes that the answering server grants to the caller, in name order.
+    Remotes,
 }
 
 /// The answer to a [`Query`]. Messages, if it has any, accompany it as a list of runs.
@@ -379,6 +391,12 @@ pub enum Answer {
         /// [`crate::limits::QUERY_RESULTS_MAX`].
         pollers: Vec<(Name, Poller)>,
     },
+    /// A page of bridges.
+    Bridges(Page<BridgeInfo>),
+    /// One bridge.
+    Bridge(Box<BridgeInfo>),
+    /// The remotes.
+    Remotes(Vec<RemoteInfo>),
 }
 
 /// An MQTT session.
@@ -466,11 +484,14 @@ pub struct Counters {
     /// Publishes and dead letters that reached no inbox, queue or retained topic. Only the cluster's totals have any.
     #[serde(default, with = "crate::release::v0_4")]
     pub unroutable: u64,
+    /// Messages of a queue that a bridge has taken.
+    #[serde(default, with = "crate::release::v0_4")]
+    pub forwarded: u64,
 }
 
 impl Counters {
     /// Each way in which a message can end, with its name in JSON and metrics, and its count.
-    pub fn endings(&self) -> [(&'static str, u64); 11] {
+    pub fn endings(&self) -> [(&'static str, u64); 12] {
         [
             ("acked", self.acked),
             ("expired", self.expired),
@@ -483,6 +504,7 @@ impl Counters {
             ("replaced", self.replaced),
             ("merged", self.merged),
             ("unroutable", self.unroutable),
+            ("forwarded", self.forwarded),
         ]
     }
 

@@ -14,7 +14,7 @@ use crate::types::Name;
 /// An object that other users may depend on. Listings have this order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum SharedObject {
-    /// A subscription that no MQTT session has made.
+    /// A subscription that no MQTT session or bridge has made.
     Subscription {
         /// The inbox or queue.
         subscriber: Address,
@@ -35,6 +35,8 @@ pub enum SharedObject {
     Queue(Name),
     /// A topic. Its owner is charged for its retained messages.
     Topic(Name),
+    /// A bridge, or the end of another cluster's bridge, with the subscriptions that feed it. It acts for its one owner.
+    Bridge(Name),
 }
 
 impl SharedObject {
@@ -49,6 +51,7 @@ impl SharedObject {
             Self::Exchange(_) => "exchange",
             Self::Queue(_) => "queue",
             Self::Topic(_) => "topic",
+            Self::Bridge(_) => "bridge",
         }
     }
 
@@ -72,6 +75,7 @@ impl fmt::Display for SharedObject {
             Self::Exchange(name) => write!(f, "exchange {name}"),
             Self::Queue(name) => write!(f, "queue {name}"),
             Self::Topic(name) => write!(f, "topic {name}"),
+            Self::Bridge(name) => write!(f, "bridge {name}"),
         }
     }
 }
@@ -123,7 +127,7 @@ impl Ownership {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = SharedObject))]
 pub struct ShownObject {
-    /// `subscription`, `binding`, `schedule`, `dead_letter_queue`, `dead_letter_exchange`, `exchange`, `queue` or `topic`.
+    /// `subscription`, `binding`, `schedule`, `dead_letter_queue`, `dead_letter_exchange`, `exchange`, `queue`, `topic` or `bridge`.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub kind: &'static str,
     /// The object in words.

@@ -29,6 +29,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use self::delivery::{Delivery, DeliveryClass, TopicRights};
 pub use self::wildcard::Wildcard;
+use crate::bridge::is_end_name;
 use crate::messaging::internal::escape_segment;
 use crate::messaging::mqtt_topic::{bridge_of, respell};
 use crate::messaging::session::{group_filter, plain_filters};
@@ -481,6 +482,10 @@ impl Grants {
     }
 
     fn has_rule_for(&self, action: Action, kind: Kind, name: &str) -> bool {
+        // A bridge must read its buffer and fill its dead-letter queue, so one permission covers its end.
+        if kind == Kind::Client && matches!(action, Action::Send | Action::Consume) && is_end_name(name) {
+            return self.has_rule_for(Action::Manage, kind, name);
+        }
         let mut rules = self.rules_for(action, kind);
         match name.strip_suffix(".dlq").filter(|_| kind == Kind::Queue) {
             None if kind == Kind::Topic => self.allows_topics(action, self.topics(name)),

@@ -169,6 +169,7 @@ mod replies {
             dead_letter,
             is_suspect: true,
             rerouted: None,
+            is_cleared: false,
         })
     }
 
@@ -597,7 +598,7 @@ mod outcomes {
         variants!(SendRejection: NoSuchClient, InboxFull, Recipients, NoSubscribers, TooManyInboxes, NoCapacityForReceipt,
             TooManyScheduled, NoSuchQueue, QueueFull, SubscriberFull, KeyReused, TooManyKeys, DeliveryEnded,
             PermissionDenied, StorageQuota, TooManyLastValues, ShareExceeded, PayloadTooLarge, Relation,
-            NoSuchExchange, InternalExchange, LengthLimit, LargerThanQueue);
+            NoSuchExchange, InternalExchange, LengthLimit, LargerThanQueue, PositionMismatch);
         pub const ALL: &[&str] = VARIANTS;
         pub fn name(value: SendRejection) -> &'static str {
             variant(&value)
@@ -643,6 +644,7 @@ mod outcomes {
             SendRejection::InternalExchange,
             SendRejection::LengthLimit,
             SendRejection::LargerThanQueue,
+            SendRejection::PositionMismatch,
         ] {
             all.push(rejections::name(error_code));
             let value = SendOutcome::Rejected(error_code);
@@ -668,7 +670,7 @@ mod error_codes {
         NoSuchCursor, CursorTaken, CursorMoved, TooManyCursors, Unauthenticated, PermissionDenied, PermissionsChanged,
         NotOwner, NotFound, AlreadyExists, InUse, TooMany, QuotaExceeded, TlsRequired, ShareExceeded, Unrecognized,
         PayloadTooLarge, NoSuchSession, NoLastValue, WrongJobState, NoSuchSchedule, NotSent, NoSuchKey,
-        StaleAttach, Tiered, ObjectStoreUnavailable, ObjectUnreadable, NoSuchRelease, Routing,
+        StaleAttach, Tiered, ObjectStoreUnavailable, ObjectUnreadable, NoSuchRelease, Routing, NoSuchBridge,
     );
 
     #[test]
@@ -755,6 +757,7 @@ mod error_codes {
             ErrorCode::ObjectStoreUnavailable { reason: "timeout".into() },
             ErrorCode::ObjectUnreadable { reason: "missing".into() },
             ErrorCode::NoSuchRelease,
+            ErrorCode::NoSuchBridge,
             restante_proto::routing::RoutingError::InUse.into(),
         ] {
             golden.value(variant(&value), &value);

@@ -56,11 +56,12 @@ fn causes() {
     use Cause::*;
     crate::variants!(Cause: NoConsumer, Declined, AllBusy, Prefetched, Isolation, ClusterPaused, QueuePaused, JobsPaused,
         Suspended, Updating, RateLimit, OrderingKey, UniqueKey, GroupLimit, Dependency, UnsentDependencies, Backoff,
-        FullTarget, ConcurrencyLimit, ResultsLimit, Delay, Running, Stopping, DeadLettered, Cancelled, Ended, Hidden);
+        FullTarget, ConcurrencyLimit, ResultsLimit, Delay, Running, Stopping, DeadLettered, Cancelled, Ended, Hidden,
+        Bridge);
     let mut golden = Golden::open("causes.hex");
     let of_consumers = [NoConsumer, Declined, AllBusy, Prefetched, Isolation];
     let of_pauses = [ClusterPaused, QueuePaused, JobsPaused, Suspended, Updating];
-    let of_jobs = [OrderingKey, UniqueKey, Dependency, UnsentDependencies, Backoff, Delay];
+    let of_jobs = [OrderingKey, UniqueKey, Dependency, UnsentDependencies, Backoff, Delay, Bridge];
     let of_limits = [RateLimit, GroupLimit, FullTarget, ConcurrencyLimit, ResultsLimit];
     let states = [Running, Stopping, DeadLettered, Cancelled, Ended, Hidden];
     for cause in [&of_consumers[..], &of_pauses, &of_jobs, &of_limits, &states].concat() {

@@ -16,6 +16,7 @@
 //! That only appends lines. To regenerate a line, delete it first, and only if its format was never released.
 
 mod access;
+mod bridges;
 mod client;
 mod commands;
 mod controls;

@@ -1,5 +1,6 @@
 //! Goldens of operations and queries, their results, and what they contain.
 
+use restante_proto::bridge::BridgeChange;
 use restante_proto::job::declaration::{Announced, Announcement, ReleaseChange, ReleaseInfo, ReleaseName};
 use restante_proto::job::schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleInfo, ScheduleStatus, Timing};
 use restante_proto::job::{JobInfo, JobState};
@@ -26,7 +27,7 @@ use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery};
 use restante_proto::wire::client::{ClientInfo, PresenceChange, PresenceEvent, Subscriber, TopicInfo};
 use restante_proto::{Epoch, Offset, Time, Timestamp};
 
-use crate::{Golden, ID, controls, jobs, name, variants};
+use crate::{Golden, ID, bridges, controls, jobs, name, variants};
 
 const BOOKMARK: Bookmark = Bookmark { log: ID, after: Offset(300) };
 const INSTANT: Timestamp = Timestamp(1_700_000_000_000);
@@ -87,7 +88,7 @@ goldens!(operations, "operations.hex", Operation:
     UpdateQuotas, Access, Register, Deregister, AssignServer, SetInbox, OpenProducer, CloseProducer, CreateTopic,
     DeleteTopic, ReadClock, TakeDigest, Membership, DeleteObjects, EndSession, DeleteLastValues, CancelJob, RunNow, PutSchedule,
     PauseSchedule, RunSchedule, DeleteSchedule, Resume, AnnounceRelease, ChangeRelease, ChangeJobs, PauseQueue, Routing,
-    PauseJobs, MuteProblem, DisconnectConsumer;
+    PauseJobs, MuteProblem, DisconnectConsumer, Bridge;
     operation_examples());
 
 fn operation_examples() -> Vec<Operation> {
@@ -186,6 +187,7 @@ fn operation_examples() -> Vec<Operation> {
             duration_ms: Some(300),
         },
         Operation::DisconnectConsumer { queue: queue(), consumer: ID },
+        Operation::Bridge { name: name("up"), change: Box::new(BridgeChange::StopFeed) },
     ]
 }
 
@@ -241,9 +243,10 @@ goldens!(settings, "queue-settings.hex", QueueSetting:
 ]);
 
 goldens!(job_states, "job-states.hex", JobState:
-    Delayed, Ready, Blocked, InFlight, Retrying, Acked, DeadLettered, Cancelled, Expired, Forgotten, Waiting; {
+    Delayed, Ready, Blocked, InFlight, Retrying, Acked, DeadLettered, Cancelled, Expired, Forgotten, Waiting, Forwarded; {
     use JobState::{Acked, Blocked, Cancelled, DeadLettered, Delayed, Expired, Forgotten, InFlight, Ready, Retrying};
-    [Delayed, Ready, Blocked, InFlight, Retrying, Acked, DeadLettered, Cancelled, Expired, Forgotten, JobState::Waiting]
+    [Delayed, Ready, Blocked, InFlight, Retrying, Acked, DeadLettered, Cancelled, Expired, Forgotten, JobState::Waiting,
+        JobState::Forwarded]
 });
 
 goldens!(lease_statuses, "lease-statuses.hex", LeaseStatus:
@@ -276,7 +279,7 @@ goldens!(queries, "queries.hex", Query:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
     Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus,
     Sessions, LastValues, LastValue, Job, LastWithKey, Schedules, Schedule, Releases, Jobs, JobDetails, JobQueues,
-    Dependencies, Tasks, Routing, Why, Workers; [
+    Dependencies, Tasks, Routing, Why, Workers, Bridges, Bridge, Remotes; [
     Query::Queues { after: Some(name("jobs")), limit: 300 },
     Query::Queue(name("jobs")),
     Query::Consumers { queue: name("jobs"), after: Some(ID), limit: 300 },
@@ -329,14 +332,19 @@ goldens!(queries, "queries.hex", Query:
     Query::Why(WhySubject::Job(jobs::job())),
     Query::Why(WhySubject::Inbox(name("bob"))),
     Query::Workers { after: Some((name("jobs"), ID)), limit: 300 },
+    Query::Why(WhySubject::Bridge(name("up"))),
+    Query::Bridges { after: Some(name("up")), limit: 300 },
+    Query::Bridge(name("up")),
+    Query::Remotes,
 ]);
 
 goldens!(answers, "answers.hex", Answer:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
     Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus,
     Sessions, LastValues, LastValue, Job, LastWithKey, Schedules, Schedule, Releases, Jobs, JobDetails, JobQueues,
-    Dependencies, Tasks, Routing, Why, Workers;
-    [answer_examples(), jobs::answers(), controls::answers(), vec![Answer::Routing(Box::new(RoutingAnswer::IsBound(true)))]].concat());
+    Dependencies, Tasks, Routing, Why, Workers, Bridges, Bridge, Remotes;
+    [answer_examples(), jobs::answers(), controls::answers(), bridges::answers(),
+        vec![Answer::Routing(Box::new(RoutingAnswer::IsBound(true)))]].concat());
 
 fn client() -> ClientInfo {
     ClientInfo {

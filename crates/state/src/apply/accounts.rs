@@ -231,7 +231,7 @@ fn delete_object(
             topics::remove_topic_log(logs, namespace, &logs.catalog.destinations.get(key).name.clone(), emit)?
         }
         (Resource::Topics, _, Some(name)) => _ = topics::remove_topic(logs, namespace, name, deletion.by, emit)?,
-        (Resource::LastValues, _, Some(topic)) => logs.remove_last_value(namespace, topic)?,
+        (Resource::LastValues, _, Some(topic)) => logs.delete_last_value(namespace, topic)?,
         (Resource::IdempotencyKeys, Some(key), _) => {
             let details = logs.catalog.destination_mut(key).details_mut();
             details.idempotency_keys = 0;

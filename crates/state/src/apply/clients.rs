@@ -2,6 +2,7 @@
 
 use std::io;
 
+use restante_proto::bridge::is_end_name;
 use restante_proto::limits::{DESTINATION_COST_BYTES, RETAINED_MESSAGES_MAX};
 use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::messaging::sharing::InboxSettings;
@@ -29,7 +30,7 @@ pub(super) fn register(
     if let Some(key) = logs.catalog.destinations.key_of(context.namespace(), &name) {
         return Err(ErrorCode::AlreadyRegistered { registration: logs.catalog.destinations.get(key).id });
     }
-    if &*name == ANONYMOUS {
+    if &*name == ANONYMOUS || (is_end_name(&name) && logs.catalog.rules().has_bridges()) {
         return Err(ErrorCode::ReservedName);
     }
     logs.catalog.check_registration_limit(context.acting, &name)?;

@@ -104,7 +104,7 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -
     };
     let mut route = match &send.to {
         Target::Client(name) => one(
-            logs.catalog.destinations.key_of(namespace, name),
+            logs.catalog.destinations.recipient_key(namespace, name),
             SendRejection::NoSuchClient,
             SendRejection::InboxFull,
         )?,
@@ -116,7 +116,7 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -
             let mut unreached = Unreached::default();
             logs.work.sending += names.len() as u64;
             for (index, name) in names.iter().enumerate() {
-                match logs.catalog.destinations.key_of(namespace, name) {
+                match logs.catalog.destinations.recipient_key(namespace, name) {
                     None => unreached.unknown |= 1 << index,
                     Some(key) if is_full(logs, key) => unreached.full |= 1 << index,
                     Some(key) => route.recipients.push(key),
@@ -144,9 +144,18 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -
             if send.options.mandatory && targets.is_empty() && retaining.is_empty() {
                 return Err(SendRejection::NoSubscribers.into());
             }
-            found.plan(logs.catalog, load).ok_or(SendRejection::SubscriberFull)?
+            found.plan(logs.catalog, load).ok_or_else(|| {
+                // A bridge waits for a full subscriber, so it must learn that waiting would not help.
+                let is_bridge = logs.catalog.destinations.get(send.sender).bridge().is_some();
+                match is_bridge
+                    && found.waits_for(logs.catalog, load).any(|key| logs.catalog.is_too_small(key, send.bytes()))
+                {
+                    true => SendRejection::LargerThanQueue,
+                    false => SendRejection::SubscriberFull,
+                }
+            })?
         }
-        Target::AckAndSend(_) | Target::Job(_) | Target::Exchange(_) => Route::default(),
+        Target::AckAndSend(_) | Target::Job(_) | Target::Exchange(_) | Target::Position(_) => Route::default(),
     };
     if !logs.budget.is_shared() && logs.work.fanout > 0 && logs.work.fanout + route.recipients.len() > FANOUT_ENTRY_MAX
     {

@@ -76,6 +76,7 @@ pub(super) fn link_inbox(
         logs.count_abandoned(key, seen, emit)?;
         wills::follow_inbox(logs, key, emit)?;
     }
+    logs.refill_buffer(key);
     logs.catalog.emit_presence_changes(key, before, emit);
     let inbox = &logs.catalog.destination_mut(key).inbox;
     Ok(Attached::exclusive(id, inbox.epoch(), connection, inbox.ack_floor()))

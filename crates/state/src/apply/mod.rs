@@ -7,6 +7,7 @@ mod accounts;
 mod ack_and_send;
 mod attach;
 pub(crate) mod batches;
+mod bridges;
 mod budget;
 mod clients;
 mod connections;

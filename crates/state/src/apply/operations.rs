@@ -8,8 +8,8 @@ use restante_proto::security::permission::{Action, Authorizer, Kind, Need};
 use restante_proto::{ErrorCode, RequestId};
 
 use super::{
-    accounts, clients, consumers, inboxes, jobs, producers, queues, releases, remembered, routing, schedules, servers,
-    topics,
+    accounts, bridges, clients, consumers, inboxes, jobs, producers, queues, releases, remembered, routing, schedules,
+    servers, topics,
 };
 use crate::catalog::Catalog;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
@@ -66,6 +66,9 @@ fn apply_operation(
         && let Some(key) = logs.catalog.destinations.client_key_of(namespace, name)
     {
         logs.catalog.check_session_inbox(context.acting, key)?;
+        if let Operation::SetInbox { .. } | Operation::Subscribe { .. } | Operation::Unsubscribe { .. } = operation {
+            bridges::check_not_an_end(logs, key)?;
+        }
     }
     if logs.catalog.rules().locks_exclusive_queues()
         && !matches!(operation, Operation::Routing { connection: Some(_), .. })
@@ -178,6 +181,7 @@ fn apply_operation(
         Operation::Routing { connection, change } => {
             routing::change(logs, context, request_id, connection, *change, emit).map(Outcome::Routing)
         }
+        Operation::Bridge { name, change } => bridges::change(logs, context, &name, *change, emit),
         Operation::ReadClock => Ok(Outcome::Clock(logs.catalog.time)),
         Operation::TakeDigest => Ok(Outcome::DigestTaken { index: logs.catalog.applied }),
         Operation::Resume => {
@@ -199,6 +203,15 @@ fn apply_access_change(
         AccessChange::DeleteUser { user } => accounts::mark_user(logs, context.namespace(), user),
         AccessChange::DeleteNamespace { namespace, with_contents } => {
             accounts::mark_namespace(logs, logs.catalog.deletable_namespace(namespace, *with_contents)?)
+        }
+        AccessChange::UpdateUser { .. }
+        | AccessChange::CreateRole { .. }
+        | AccessChange::UpdateRole { .. }
+        | AccessChange::HandOver { .. } => {
+            logs.catalog.change_access(context, change, emit)?;
+            // The owner of a bridge may have regained the permission to consume its queue.
+            logs.refill_all_buffers();
+            return Ok(());
         }
         _ => return logs.catalog.change_access(context, change, emit),
     }

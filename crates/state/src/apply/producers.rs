@@ -85,6 +85,7 @@ pub(super) fn open_producer(
         ANONYMOUS => logs.ensure_anonymous(context.account()),
         _ => logs.catalog.destinations.client_key_of(context.namespace(), name).ok_or(ErrorCode::NotRegistered)?,
     };
+    logs.catalog.check_bridge_owner(context.acting, owner)?;
     let client = logs.catalog.destinations.get_mut(owner);
     let registration = client.id;
     if let Some(producer) = client.producers.get(&request_id) {

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
+use restante_proto::bridge::Advance;
 use restante_proto::job::headers::{has_control_headers, identifying_content, without_control_headers};
 use restante_proto::limits::{FANOUT_ENTRY_MAX, IDEMPOTENCY_KEY_COST_BYTES};
 use restante_proto::messaging::session::{is_at_most_once, may_close_connection};
@@ -20,6 +21,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 use super::fanout::{self, Claims, NotSent, Outgoing};
 use super::{ack_and_send, budget, exchange_sends, relations};
 use crate::catalog::destination::counted_bytes;
+use crate::catalog::messaging::bridge_end::DestinationEnd;
 use crate::catalog::messaging::producers::{Producer, SequenceCheck, combine_digests};
 use crate::catalog::router;
 use crate::entry::budget::Task;
@@ -153,6 +155,8 @@ struct Sending<'a> {
     /// The keys of the producer and of its owner.
     producer_key: u32,
     sender: u32,
+    /// Whether the owner is the end of a bridge.
+    is_bridge: bool,
     /// The outcomes of the direct sends that are not reported yet, and their number.
     accepted: Vec<OutcomeRun>,
     accepted_count: u64,
@@ -220,6 +224,7 @@ pub(super) fn deny_sends(
         if sending.is_new(logs, None, emit) {
             logs.catalog.producers.get_mut(sending.producer_key).push(0, rejection.into());
             sending.hold_later_sends(logs);
+            sending.record_in_position(logs, SendOutcome::Rejected(rejection), 1);
             emit(sending.sent(1, Ok(rejection.into()), false));
         }
         sending.advance(1);
@@ -255,6 +260,7 @@ impl<'a> Sending<'a> {
             sequence,
             producer_key,
             sender,
+            is_bridge: logs.catalog.destinations.get(sender).bridge().is_some(),
             accepted: Vec::new(),
             accepted_count: 0,
             next_slot: (0, 0),
@@ -272,6 +278,7 @@ impl<'a> Sending<'a> {
         let producer = logs.catalog.producers.get(self.producer_key);
         self.sequence.0 == producer.last() + 1
             && !producer.is_held()
+            && !self.lacks_position(logs)
             && producer.outcomes.len() + count <= logs.catalog.quotas.producer_max_in_flight as usize
     }
 
@@ -295,6 +302,34 @@ impl<'a> Sending<'a> {
         }
     }
 
+    /// Whether the sender is the end of a bridge, and the producer does not hold its position.
+    #[inline]
+    fn lacks_position(&self, logs: &Logs<'_>) -> bool {
+        let holder = || logs.catalog.destinations.get(self.sender).bridge()?.destination()?.holder;
+        self.is_bridge && holder() != Some(logs.catalog.id_base.strip(self.producer))
+    }
+
+    fn destination_end<'l>(&self, logs: &'l mut Logs<'_>) -> Option<&'l mut DestinationEnd> {
+        logs.catalog.destination_mut(self.sender).bridge_mut()?.destination_mut()
+    }
+
+    /// Advances the position of a bridge by the next `count` sends, or gives it up if those are rejected.
+    #[inline]
+    fn record_in_position(&self, logs: &mut Logs<'_>, outcome: SendOutcome, count: usize) {
+        if self.is_bridge {
+            let producer = logs.catalog.id_base.strip(self.producer);
+            self.destination_end(logs).into_iter().for_each(|end| end.record(producer, outcome, count as u64));
+        }
+    }
+
+    fn advance_position(&self, logs: &mut Logs<'_>, advance: &Advance) -> Result<SendAck, NotSent> {
+        let producer = logs.catalog.id_base.strip(self.producer);
+        match self.destination_end(logs).is_some_and(|end| end.advance(producer, advance)) {
+            true => Ok(SendAck::new(SendOutcome::Reached { inboxes: 0, full: 0 }, self.context.id)),
+            false => Err(SendRejection::PositionMismatch.into()),
+        }
+    }
+
     /// The key of the inbox or queue that direct messages are for.
     #[inline]
     fn recipient(&self, logs: &Logs<'_>, to: &Target<'_>) -> Result<u32, SendRejection> {
@@ -302,7 +337,7 @@ impl<'a> Sending<'a> {
         let namespace = self.context.namespace();
         match to {
             Target::Queue(name) => logs.catalog.usable_queue(namespace, name).ok_or(SendRejection::NoSuchQueue),
-            Target::Client(name) => destinations.key_of(namespace, name).ok_or(SendRejection::NoSuchClient),
+            Target::Client(name) => destinations.recipient_key(namespace, name).ok_or(SendRejection::NoSuchClient),
             _ => Err(SendRejection::NoSuchClient),
         }
     }
@@ -368,6 +403,7 @@ impl<'a> Sending<'a> {
         let next_offset = Offset(logs.catalog.destinations.get(recipient).inbox.end() + 1);
         let first = SendAck::new(SendOutcome::Accepted(next_offset), id);
         let digest = logs.catalog.producers.get_mut(self.producer_key).push_run(digests, first);
+        self.record_in_position(logs, first.outcome, messages.len());
         let labels =
             if let Target::Queue(_) = messages.to { labels_of(messages.sizes, messages.contents) } else { Vec::new() };
         let priority = messages.options.map_or(0, |options| options.priority);
@@ -482,6 +518,10 @@ impl<'a> Sending<'a> {
         };
         let result = if logs.catalog.producers.get(self.producer_key).is_held() {
             Err(NotSent::Busy)
+        } else if let Target::Position(advance) = messages.to {
+            self.advance_position(logs, advance)
+        } else if self.lacks_position(logs) {
+            Err(SendRejection::PositionMismatch.into())
         } else if messages.are_direct() && messages.keys.is_empty() && self.refusing_queue(logs, &send).is_none() {
             match self.make_room(logs, messages, emit) {
                 Ok(recipient) => return self.append(logs, recipient, messages, digests.into_iter()),
@@ -505,6 +545,15 @@ impl<'a> Sending<'a> {
                 | SendRejection::StorageQuota { .. }
                 | SendRejection::ShareExceeded(_)),
             )) if logs.catalog.is_connection_producer(self.producer_key) => (1, Err(SendFailure::Blocked(quota))),
+            // A bridge waits for a full queue, so it must learn that waiting would not help.
+            Err(NotSent::Rejected(SendRejection::QueueFull))
+                if self.is_bridge
+                    && self
+                        .recipient(logs, messages.to)
+                        .is_ok_and(|key| logs.catalog.is_too_small(key, send.bytes())) =>
+            {
+                (1, Ok(SendRejection::LargerThanQueue.into()))
+            }
             Err(NotSent::Rejected(rejection)) => {
                 if may_close_connection(rejection, messages.contents) {
                     self.hold_later_sends(logs);
@@ -516,6 +565,9 @@ impl<'a> Sending<'a> {
         };
         if let Ok(ack) = result {
             logs.catalog.producers.get_mut(self.producer_key).push_run(digests.into_iter().take(count), ack);
+            if matches!(ack.outcome, SendOutcome::Rejected(_)) || !matches!(messages.to, Target::Position(_)) {
+                self.record_in_position(logs, ack.outcome, count);
+            }
         }
         let duplicate = result.as_ref().is_ok_and(|ack| ack.duplicate);
         logs.catalog.producers.duplicates += u64::from(duplicate);

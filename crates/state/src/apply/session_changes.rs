@@ -26,6 +26,7 @@ use crate::index::log::{CopyKind, Span};
 use crate::index::store::inconsistent;
 use crate::logs::Logs;
 use crate::logs::append::Arrival;
+use crate::logs::last_values::ReplayFilter;
 use crate::logs::leases::Ending;
 
 /// A scan of a session that takes fewer units than this is never put off.
@@ -98,7 +99,8 @@ fn change_session(
             subscribe_session(logs, context, key, session, &source, subscription)?;
             let next = match &source {
                 Source::Topics(filter) if replays => {
-                    let next = logs.replay_last_values(reader, (filter, subscription.includes_parent), None)?;
+                    let replay = ReplayFilter { filter, includes_parent: subscription.includes_parent, before: None };
+                    let next = logs.replay_last_values(reader, replay, None)?;
                     record_replay(logs, session, filter, next.clone());
                     next
                 }
@@ -110,7 +112,11 @@ fn change_session(
             check_copying(logs, key, session)?;
             let source = Source::Topics(filter.clone());
             let next = match session.subscriptions.contains_key(&source) {
-                true => logs.replay_last_values(reader, (&filter, includes_parent), Some(&from))?,
+                true => logs.replay_last_values(
+                    reader,
+                    ReplayFilter { filter: &filter, includes_parent, before: None },
+                    Some(&from),
+                )?,
                 false => None,
             };
             // A subscription that has restarted the replay since this step was proposed keeps its earlier position.

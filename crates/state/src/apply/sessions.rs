@@ -2,6 +2,7 @@
 
 use std::io;
 
+use restante_proto::bridge::is_end_name;
 use restante_proto::messaging::consumer::{Attach, Attached};
 use restante_proto::messaging::internal::{ANONYMOUS, is_reply_name};
 use restante_proto::messaging::session::{SessionState, Will, is_assigned_name};
@@ -105,6 +106,7 @@ fn check_opening(
 ) -> Result<(), ErrorCode> {
     match existing {
         _ if name == ANONYMOUS || is_reply_name(name) => Err(ErrorCode::ReservedName),
+        _ if is_end_name(name) && logs.catalog.rules().has_bridges() => Err(ErrorCode::ReservedName),
         // The broker lets any user open a new session under such a name.
         Some(key) if is_assigned_name(name) && logs.catalog.session(key).is_none() => {
             Err(ErrorCode::AlreadyRegistered { registration: logs.catalog.destinations.get(key).id })

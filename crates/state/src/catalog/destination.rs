@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use super::accounting::meter::{Meter, Observed};
 use super::amqp::declared::Declared;
+use super::messaging::bridge_end::BridgeEnd;
 use super::messaging::inbox::Inbox;
 use super::messaging::topics::ClientConfig;
 use super::queuing::limiter::{Refunds, TokenBucket};
@@ -89,6 +90,9 @@ pub(crate) struct Details {
     /// If the choice was changed, the users who have stated it since. The route then acts only for them.
     #[serde(default, with = "restante_proto::release::v0_4")]
     pub route_editors: CoOwners,
+    /// Set if the client is the end of a bridge.
+    #[serde(default, with = "restante_proto::release::v0_4")]
+    pub bridge: Option<Box<BridgeEnd>>,
 }
 
 impl Details {
@@ -210,6 +214,20 @@ impl Destination {
         self.details().queue.as_deref()
     }
 
+    #[inline]
+    pub fn bridge(&self) -> Option<&BridgeEnd> {
+        self.details.as_ref()?.bridge.as_deref()
+    }
+
+    pub fn bridge_mut(&mut self) -> Option<&mut BridgeEnd> {
+        self.details.as_mut()?.bridge.as_deref_mut()
+    }
+
+    /// Whether bridges may take the messages of a queue. Those of an exclusive queue are only for its connection.
+    pub fn can_feed_bridges(&self) -> bool {
+        self.declared().is_none_or(|declared| !declared.declaration.exclusive)
+    }
+
     pub fn declared(&self) -> Option<&Declared> {
         self.queue()?.amqp.as_deref()
     }
@@ -265,6 +283,11 @@ impl Destination {
             _ => index.tiered.count_after(self.log_id(), offset, tier.total)?,
         };
         Ok(index.ranks.count_after(&self.inbox.log, offset)?.saturating_add(tiered))
+    }
+
+    /// Number of offsets after `position` that a retained topic's limits have removed.
+    pub(crate) fn missed_after(&self, position: u64) -> u64 {
+        self.topic().map_or(0, |topic| topic.trimmed.saturating_sub(position))
     }
 
     /// The first message after `offset`, in its log or its tier.

@@ -38,6 +38,8 @@ pub(crate) struct Names {
     requesters: BTreeMap<(Principal, Box<str>), u64>,
     /// Number of queues and inboxes that have chosen each dead-letter queue.
     dead_letter_queues: BTreeMap<Name, u64>,
+    /// The source ends of bridges, by the name of the queue that feeds them.
+    queue_bridges: BTreeMap<Name, BTreeSet<RegistrationId>>,
 }
 
 impl Names {
@@ -79,6 +81,10 @@ pub(crate) struct Destinations {
     counts: [u64; 5],
     /// The clients assigned to each server.
     by_server: BTreeMap<Name, BTreeSet<RegistrationId>>,
+    /// The ends of the bridges that this cluster runs.
+    bridges: BTreeSet<RegistrationId>,
+    /// Changes whenever one of those is added, removed or passed to [`Self::change_bridge`]. Not replicated.
+    pub bridge_revision: u64,
 }
 
 impl Destinations {
@@ -238,6 +244,53 @@ impl Destinations {
         }
     }
 
+    /// Calls `change`, which may add a bridge's end to a client or change what it runs, and updates the indexes of bridges.
+    pub fn change_bridge(&mut self, key: u32, change: impl FnOnce(&mut Destination)) {
+        self.index_bridge(key, false);
+        change(self.get_mut(key));
+        self.index_bridge(key, true);
+    }
+
+    fn index_bridge(&mut self, key: u32, is_present: bool) {
+        let client = &self.destinations[key as usize];
+        let Some(end) = client.bridge() else { return };
+        let update = |ids: &mut BTreeSet<_>| if is_present { ids.insert(client.id) } else { ids.remove(&client.id) };
+        if end.run.is_some() {
+            self.bridge_revision += 1;
+            update(&mut self.bridges);
+        }
+        if let Some(queue) = end.queue() {
+            let index = &mut self.names.entry(client.namespace).or_default().queue_bridges;
+            let ends = index.entry(queue.clone()).or_default();
+            update(ends);
+            if ends.is_empty() {
+                index.remove(queue);
+            }
+        }
+    }
+
+    /// The ends of the bridges that this cluster runs, oldest first.
+    pub fn bridges(&self) -> impl Iterator<Item = &Destination> {
+        self.bridges.iter().filter_map(|id| self.find(*id))
+    }
+
+    /// The keys of the source ends that `queue` feeds, oldest first.
+    pub fn bridges_of(&self, queue: &Destination) -> impl Iterator<Item = u32> {
+        let ends = self.names(queue.namespace).queue_bridges.get(&queue.name).filter(|_| queue.can_feed_bridges());
+        ends.into_iter().flatten().filter_map(|id| self.key(*id))
+    }
+
+    /// The keys of all source ends whose feed names a queue.
+    pub fn ends_of_queues(&self) -> impl Iterator<Item = u32> {
+        self.names.values().flat_map(|names| names.queue_bridges.values().flatten()).filter_map(|id| self.key(*id))
+    }
+
+    /// The key of the queue that feeds `end`, if that is the source end of a bridge.
+    #[inline]
+    pub fn feeding_queue(&self, end: &Destination) -> Option<u32> {
+        self.queue_key(end.namespace, end.bridge()?.queue()?).filter(|key| self.get(*key).can_feed_bridges())
+    }
+
     /// All destinations, in an order that differs between servers.
     pub fn iter(&self) -> impl Iterator<Item = &Destination> {
         self.destinations.iter().map(|(_, destination)| destination)
@@ -247,6 +300,13 @@ impl Destinations {
     #[inline]
     pub fn key_of(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
         self.names(namespace).inboxes.get(name).copied()
+    }
+
+    /// Looks up a client or a reply inbox that can be sent to. A bridge would forward a message with its own permissions, so it takes
+    /// none.
+    #[inline]
+    pub fn recipient_key(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
+        self.key_of(namespace, name).filter(|key| self.get(*key).bridge().is_none())
     }
 
     /// Looks up a client, for operations that do not apply to reply inboxes.
@@ -326,11 +386,13 @@ impl Destinations {
         assert!(existing.is_none(), "a name has one destination");
 
         self.index_dead_letter_queue(key, 1);
+        self.index_bridge(key, true);
         key
     }
 
     /// Removes a destination and frees its name.
     pub fn remove(&mut self, key: u32) -> Destination {
+        self.index_bridge(key, false);
         self.index_dead_letter_queue(key, -1);
         let removed = self.destinations.remove(key as usize);
         self.by_id.remove(&removed.id);

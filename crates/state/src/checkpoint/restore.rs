@@ -45,7 +45,7 @@ pub fn decode_applied_state(value: &[u8]) -> Result<AppliedState, BadRecord> {
 /// Server, disk and batch records are dropped, consumers are detached and lose their leases, and all pending messages are marked as
 /// redelivered. Ids stay as they are until the new cluster is bootstrapped; see [`IdRenewal`].
 ///
-/// Connections end, and their exclusive queues are abandoned.
+/// Connections end, and their exclusive queues are abandoned. Bridges are paused, because the new cluster may be a copy.
 ///
 /// # Errors
 /// [`BadRecord`] if the key or value cannot be decoded.
@@ -66,6 +66,9 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
             let declared = record.details.as_mut().and_then(|it| it.to_mut().queue.as_mut()?.amqp.as_mut());
             if let Some(declared) = declared.filter(|it| it.exclusive_to.is_some()) {
                 declared.abandon(Time(0));
+            }
+            if let Some(end) = record.details.as_mut().and_then(|it| it.to_mut().bridge.as_mut()) {
+                end.restore();
             }
             record.redelivered_up_to = record.log.end();
             records::encode(&InboxRecord { consumer: None, possibly_seen_up_to: 0, ..record })

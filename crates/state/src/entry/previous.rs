@@ -197,4 +197,9 @@ impl Rules {
     pub fn checks_job_owners(self) -> bool {
         !self.is_before_0_4
     }
+
+    /// Release 0.3 lets any client have the name of a bridge's end.
+    pub fn has_bridges(self) -> bool {
+        !self.is_before_0_4
+    }
 }

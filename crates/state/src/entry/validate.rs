@@ -174,6 +174,7 @@ fn check_send(to: &Target<'_>, options: SendOptions) -> Result<(), MalformedComm
         Target::Exchange(_) if !options.suits_exchange() => {
             "a send to an exchange can have only a TTL, a priority, `mandatory` and an idempotency key"
         }
+        Target::Position(_) if options != SendOptions::default() => "a change of the position can have no options",
         Target::Job(job) if let Err(reason) = job.check(&options) => reason,
         _ if options.delay_ms > 0 && options.deliver_at.is_some() => {
             "the send has both a delay and a delivery instant; use one"

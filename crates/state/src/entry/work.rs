@@ -219,4 +219,6 @@ pub enum Work {
     DeletedParkedLetters,
     /// Discards the cancelled jobs that a queue no longer keeps, or that a deleted queue has left: their running number.
     CancelledJobs,
+    /// Moves the ready messages of a queue into the buffers of its bridges: the offset of the next one.
+    Forwarding,
 }

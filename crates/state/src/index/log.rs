@@ -50,7 +50,7 @@ pub(crate) enum CopyKind {
     Retained,
     /// It was dead-lettered or redriven, which ends the message's own TTL.
     Moved,
-    /// A session has claimed it from a queue, and it keeps its TTL.
+    /// A session or a bridge has claimed it from a queue, and it keeps its TTL.
     Claimed,
     /// A last value that a new subscription starts with. It counts only against the replay allowance.
     Replayed,

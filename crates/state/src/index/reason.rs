@@ -20,6 +20,8 @@ pub(crate) enum ReleaseReason {
     Replaced,
     /// It was a unique job, and another job had its key.
     Merged,
+    /// A bridge has moved it from its queue into its buffer.
+    Forwarded,
 }
 
 impl ReleaseReason {
@@ -30,6 +32,7 @@ impl ReleaseReason {
             Self::DeadLettered => JobState::DeadLettered,
             Self::Cancelled => JobState::Cancelled,
             Self::Expired => JobState::Expired,
+            Self::Forwarded => JobState::Forwarded,
             _ => JobState::Forgotten,
         }
     }
@@ -47,7 +50,8 @@ impl ReleaseReason {
             | Self::Skipped
             | Self::Cancelled
             | Self::Replaced
-            | Self::Merged => &mut outcome.dropped,
+            | Self::Merged
+            | Self::Forwarded => &mut outcome.dropped,
         };
         *count = count.saturating_add(1);
     }
@@ -65,6 +69,7 @@ impl ReleaseReason {
             Self::Cancelled => &mut counters.cancelled,
             Self::Replaced => &mut counters.replaced,
             Self::Merged => &mut counters.merged,
+            Self::Forwarded => &mut counters.forwarded,
         };
         *count = count.wrapping_add(messages);
     }

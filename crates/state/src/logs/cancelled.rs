@@ -206,13 +206,13 @@ impl Logs<'_> {
             return Ok(false);
         }
         let CancelledJob { span, labels, annotation, due, .. } = *self.take_cancelled(log, id)?;
-        let History { deliveries, dead_letter, rerouted, .. } = *annotation.history.unwrap_or_default();
+        let History { deliveries, dead_letter, rerouted, is_cleared, .. } = *annotation.history.unwrap_or_default();
         sender.iter().for_each(|sender| self.catalog.open_account(sender));
         let delayed = Delayed {
             to: DelayedTo::Log(log),
             span,
             labels,
-            history: Some(Box::new(History { deliveries, dead_letter, rerouted, ..History::default() })),
+            history: Some(Box::new(History { deliveries, dead_letter, rerouted, is_cleared, ..History::default() })),
             owner: sender.map(|sender| sender.principal),
             was_due: None,
             backoff_from: None,

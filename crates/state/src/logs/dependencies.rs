@@ -182,6 +182,7 @@ impl Logs<'_> {
             }
             (Verdict::Failed(JobState::Cancelled), _) => return self.fail(job, None, emit),
             (Verdict::Failed(JobState::Expired), _) => "has expired",
+            (Verdict::Failed(JobState::Forwarded), _) => "was forwarded by a bridge",
             (Verdict::Failed(JobState::Forgotten), _) => "was deleted",
             _ => "has failed",
         };

@@ -73,6 +73,7 @@ impl Logs<'_> {
         self.dispatch_declined(key, 0, draining, emit)?;
         // The other messages may have had their turn without keeping every consumer busy.
         self.isolate_suspects(key, emit)?;
+        self.forward(key, emit)?;
         self.drop_heads(key, emit)?;
         if self.catalog.leasable(key)? > 0 {
             emit(Effect::Changed { id: self.catalog.destinations.get(key).id });

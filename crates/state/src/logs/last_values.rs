@@ -9,14 +9,16 @@
 use std::io;
 use std::ops::Bound;
 
+use restante_proto::bridge::END_PREFIX;
 use restante_proto::limits::usage::share;
 use restante_proto::limits::{REPLAY_BYTES_MAX, REPLAY_PAGE_DIVISOR};
 use restante_proto::messaging::session::matches_subscription;
 use restante_proto::messaging::sharing::LastValue;
+use restante_proto::queue::History;
 use restante_proto::request::operation::Outcome;
 use restante_proto::security::auth::Actor;
 use restante_proto::security::permission::{Action, Kind};
-use restante_proto::{Name, NamespaceId, Offset};
+use restante_proto::{Id, Name, NamespaceId, Offset};
 
 use super::append::Arrival;
 use super::work::Logs;
@@ -24,6 +26,7 @@ use crate::catalog::accounting::shares::Budget;
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::destination::counted_bytes;
 use crate::catalog::mqtt::last_values::StoredValue;
+use crate::catalog::router::{self, Routed};
 use crate::entry::actor::Principal;
 use crate::entry::budget::Task;
 use crate::entry::work::{COPIED_PER_STEP_MAX, COPY_UNITS, EXAMINED_PER_STEP_MAX, Work, WorkBudget};
@@ -31,6 +34,16 @@ use crate::index::log::{CopyKind, Span};
 use crate::index::reason::ReleaseReason;
 use crate::index::tables::RetainedMessage;
 use crate::index::timers::{Timer, retention_key};
+
+/// Which last values to replay.
+#[derive(Clone, Copy)]
+pub(crate) struct ReplayFilter<'a> {
+    pub filter: &'a str,
+    /// Whether a filter such as `a.>` also matches `a`.
+    pub includes_parent: bool,
+    /// If set, only those that were published before this command.
+    pub before: Option<Id>,
+}
 
 impl Logs<'_> {
     /// Changes the last value of the topic that the message in `span` is published to. The caller must hold a copy of it.
@@ -89,12 +102,46 @@ impl Logs<'_> {
         loop {
             let next = self.catalog.last_values.within(namespace, filter, Bound::Unbounded).next();
             match next.map(|(topic, _)| topic.clone()) {
-                Some(topic) if self.admit_deletion(turn.into()) => self.remove_last_value(namespace, &topic)?,
+                Some(topic) if self.admit_deletion(turn.into()) => self.delete_last_value(namespace, &topic)?,
                 next => return Ok(Outcome::Removed { messages, more: next.is_some(), as_of: None }),
             }
             messages += 1;
             self.budget.spend(turn, 1);
         }
+    }
+
+    /// Removes the last value of a topic for an operator. Its bridges pass the deletion on.
+    pub(crate) fn delete_last_value(&mut self, namespace: NamespaceId, topic: &str) -> io::Result<()> {
+        // The end of a namespace must not delete values at its remotes.
+        if self.catalog.access.namespaces.contains_key(&namespace) {
+            self.tell_bridges_of_deletion(namespace, topic)?;
+        }
+        self.remove_last_value(namespace, topic)
+    }
+
+    /// Gives the bridges that carry the last value of `topic` a copy of it that is marked as cleared. A full buffer takes it too, because
+    /// a deletion cannot be rejected.
+    fn tell_bridges_of_deletion(&mut self, namespace: NamespaceId, topic: &str) -> io::Result<()> {
+        let Some(value) = self.catalog.last_values.get(namespace, topic) else { return Ok(()) };
+        let span = Span { copy: CopyKind::Moved, ..Span::single(value.message) };
+        let bytes = value.bytes.into();
+        if self.catalog.destinations.clients_with_prefix(namespace, END_PREFIX, None).next().is_none() {
+            return Ok(());
+        }
+        let routed = Routed { namespace, sender: value.owner, head: &[], is_at_most_once: false };
+        let found = router::for_topic(self.catalog, Some(topic), routed);
+        self.budget.spend_units((Task::Delete, namespace), found.units);
+        for target in found.targets.iter().filter(|target| target.policy.is_some()) {
+            let source = self.catalog.destinations.get(target.key).bridge().and_then(|end| end.source());
+            if source.is_some_and(|source| source.feed.has_last_values) {
+                self.budget.spend((Task::Delete, namespace), 1);
+                self.index.add_copies(span, 1)?;
+                let arrival = Arrival { span, bytes, priority: 0, labels: &[] };
+                let history = History { is_cleared: true, ..History::default() };
+                self.append_moved(target.key, arrival, history, (Vec::new(), false))?;
+            }
+        }
+        Ok(())
     }
 
     /// Copies a bounded number of the last values that match a filter and that `reader` may subscribe to into the inbox
@@ -103,7 +150,7 @@ impl Logs<'_> {
     pub(crate) fn replay_last_values(
         &mut self,
         (key, reader): (u32, &Actor),
-        (filter, includes_parent): (&str, bool),
+        ReplayFilter { filter, includes_parent, before }: ReplayFilter<'_>,
         from: Option<&str>,
     ) -> io::Result<Option<Name>> {
         let Some(topics) = self.catalog.last_values.by_namespace.get(&self.catalog.destinations.get(key).namespace)
@@ -120,7 +167,8 @@ impl Logs<'_> {
         let turn = self.turn(Task::Subscribe, key);
         let free = self.budget.free_units(1);
         let mut step = WorkBudget::of((self.budget.units_left(turn) + free).max(1));
-        let grants = grants.in_session(Some(self.catalog.destinations.get(key).name.as_str()));
+        let client = self.catalog.destinations.get(key);
+        let grants = grants.in_session(client.bridge().is_none().then_some(client.name.as_str()));
         let check_units = self.catalog.access.permission_count(reader);
         let is_free = self.catalog.rules().replays_without_charge();
         let copy = if is_free { CopyKind::Replayed } else { CopyKind::Sent };
@@ -135,7 +183,8 @@ impl Logs<'_> {
                 break;
             }
             self.work.lookups += usize::from(!self.budget.is_shared());
-            let is_match = matches_subscription(topic, filter, includes_parent);
+            let is_match =
+                matches_subscription(topic, filter, includes_parent) && before.is_none_or(|id| value.message < id);
             step.spend(1 + topic.len() as u64 / 64 + if is_match { check_units } else { 0 });
             if is_match && grants.allows(Action::Subscribe, Kind::Topic, topic) {
                 let cost = counted_bytes(1, value.bytes.into());

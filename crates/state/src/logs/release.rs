@@ -34,6 +34,12 @@ impl Logs<'_> {
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
         self.catalog.destination_mut(key).last_seen = self.catalog.time;
+        let client = self.catalog.destinations.get_mut(key);
+        let log = *client.inbox.log;
+        if let Some(source) = client.bridge_mut().and_then(|end| end.source_mut()).filter(|it| !it.reads_topic()) {
+            let acked = ranges.last().map_or(up_to, |(_, last)| *last).0.min(log.end());
+            source.committed = Some((log.id(), acked.max(source.committed_in(log.id()).unwrap_or(0))));
+        }
         let mut work_left = COMMAND_WORK_MAX;
         for (from, to) in [(Offset(0), up_to)].iter().chain(ranges) {
             self.ack_range(key, from.0, to.0, &mut work_left)?;
@@ -85,7 +91,20 @@ impl Logs<'_> {
         Ok(())
     }
 
+    /// Has the queue that feeds the bridge at `key` reviewed, if there is one.
+    #[inline]
+    pub(crate) fn refill_buffer(&mut self, key: u32) {
+        let queue = self.catalog.destinations.feeding_queue(self.catalog.destinations.get(key));
+        queue.into_iter().for_each(|queue| self.review_later(queue));
+    }
+
+    /// Has every queue that feeds a bridge reviewed.
+    pub(crate) fn refill_all_buffers(&mut self) {
+        Vec::from_iter(self.catalog.destinations.ends_of_queues()).into_iter().for_each(|key| self.refill_buffer(key));
+    }
+
     pub(crate) fn finish_ack(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+        self.refill_buffer(key);
         self.trim_retained(key)?;
         let client = self.catalog.destinations.get(key);
         emit(Effect::Acked { registration: client.id, epoch: client.inbox.epoch(), up_to: client.inbox.ack_floor() });
@@ -106,6 +125,7 @@ impl Logs<'_> {
         self.remove_first(key, first, first, Some(reason))?;
         let Destination { id: registration, role, .. } = *self.catalog.destinations.get(key);
         if role.is_inbox() {
+            self.refill_buffer(key);
             emit(Effect::Withdrawn { registration, offset: Offset(first), dropped: reason != ReleaseReason::Expired });
         }
         Ok(true)

@@ -313,7 +313,7 @@ impl Logs<'_> {
         let origin = destination.address();
         let name = self.catalog.dead_letter_queue(destination);
         let account = (namespace, destination.account);
-        let History { deliveries, attempts, last_error: error, .. } =
+        let History { deliveries, attempts, last_error: error, is_cleared, .. } =
             *destination.history(self.index, found.first)?.unwrap_or_default();
         let target = self.catalog.destinations.queue_key(namespace, &name).unwrap_or_else(|| {
             let id = self.spare_id();
@@ -325,7 +325,7 @@ impl Logs<'_> {
             )
         });
         let dead_letter = Some(DeadLetter { origin, attempts, error, at: self.catalog.utc });
-        let history = History { deliveries, dead_letter, ..History::default() };
+        let history = History { deliveries, dead_letter, is_cleared, ..History::default() };
         let bytes = counted_bytes(1, self.index.bytes_of(&found)?);
         self.move_message(key, found, target, ReleaseReason::DeadLettered, history, emit)?;
         self.list_dead_letter(key, target)?;
@@ -387,7 +387,7 @@ impl Logs<'_> {
             return Ok(false);
         }
         self.unready(key, found.clone())?;
-        let history = History { deliveries: history.deliveries, ..History::default() };
+        let history = History { deliveries: history.deliveries, is_cleared: history.is_cleared, ..History::default() };
         if owner.map_or(Ok(true), |owner| self.join_line(owner, job))? {
             self.move_message(key, found, target, ReleaseReason::Redriven, history, emit)?;
         } else {
@@ -496,7 +496,9 @@ impl Logs<'_> {
     pub(crate) fn count_abandoned(&mut self, key: u32, seen: u64, emit: EffectSink<'_>) -> io::Result<()> {
         let destination = self.catalog.destinations.get(key);
         let first = destination.inbox.log.first(&self.index.spans, 0, seen)?;
-        let Some(first) = first.filter(|_| destination.role == Role::Client).map(Located::head) else { return Ok(()) };
+        // The consumer of a bridge's buffer ends with every outage, which is not the fault of a message.
+        let is_counted = destination.role == Role::Client && destination.bridge().is_none();
+        let Some(first) = first.filter(|_| is_counted).map(Located::head) else { return Ok(()) };
         let attempts = self.count_failure(key, first.first, Some("the consumer ended without an ack"), true)?;
         self.note_failure(key, first.first)?;
         if self.catalog.destinations.get(key).retry_policy().is_exhausted(attempts)

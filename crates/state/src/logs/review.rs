@@ -37,6 +37,9 @@ impl Logs<'_> {
                 self.expire_cancelled(key)?;
                 self.regroup(key)?;
                 self.dispatch(key, emit)?;
+            } else if let Some(queue) = self.catalog.destinations.feeding_queue(self.catalog.destinations.get(key)) {
+                // A purge may have made room in a bridge's buffer after its queue has had its turn.
+                self.review_in_next_entry(queue)?;
             }
         }
         Ok(())

@@ -220,7 +220,7 @@ impl<'a> Logs<'a> {
         self.catalog.activity.count(destination, Event::Ended(reason), count);
         destination.meter.end(self.catalog.time, reason, count);
         match reason {
-            ReleaseReason::Acked | ReleaseReason::Redriven | ReleaseReason::Purged => {
+            ReleaseReason::Acked | ReleaseReason::Redriven | ReleaseReason::Purged | ReleaseReason::Forwarded => {
                 destination.observed.note_progress(self.catalog.time)
             }
             // A dead letter that an exchange routes can come back, so it may be just another redelivery.

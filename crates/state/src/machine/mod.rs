@@ -1,6 +1,6 @@
 //! [`StateMachine`](crate::StateMachine): the crate's public interface.
 
 pub(crate) mod access;
-mod monitoring;
+pub(crate) mod monitoring;
 mod queries;
 pub(crate) mod state;

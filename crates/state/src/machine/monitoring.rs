@@ -1,7 +1,8 @@
-//! Totals, samples, overviews and connections.
+//! Totals, samples, overviews, connections and bridges.
 
 use std::io;
 
+use restante_proto::bridge::{Bridge, BridgeInfo};
 use restante_proto::messaging::consumer::ConsumerLabel;
 use restante_proto::monitoring::history::{Interval, Sample, Subject};
 use restante_proto::monitoring::overview::Listing;
@@ -9,23 +10,85 @@ use restante_proto::queue::controls::QueueProblem;
 use restante_proto::routing::{BindingTarget, ConnectionId};
 use restante_proto::security::auth::Actor;
 use restante_proto::security::permission::Grants;
-use restante_proto::{ErrorCode, Id, Name, NamespaceId, Origin, Time};
+use restante_proto::{ErrorCode, Id, Name, NamespaceId, Origin, RegistrationId, Time};
 
 use super::state::StateMachine;
 use crate::catalog::accounting::activity::{ClosedIntervals, OpenInterval, SampleKey};
 use crate::catalog::amqp::connections::Connection;
 use crate::catalog::destination::{Destination, Role};
+use crate::catalog::messaging::bridges::bridge_name;
 use crate::catalog::messaging::cursors::Cursor;
 use crate::catalog::messaging::producers::Producer;
 use crate::catalog::messaging::topics::Topic;
 use crate::catalog::queuing::consumers::QueueConsumer;
 use crate::catalog::security::access::Token;
-use crate::entry::actor::Acting;
+use crate::entry::actor::{Acting, Principal};
 use crate::index::timers::TimerKind;
 use crate::read::is_visible;
 use crate::read::views::Totals;
 
+/// A bridge that should be running.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ActiveBridge {
+    /// The registration of its end.
+    pub id: RegistrationId,
+    /// Its namespace.
+    pub namespace: NamespaceId,
+    /// Its name.
+    pub name: Name,
+    /// Its owner, which a hand-over changes.
+    pub owner: Principal,
+    /// The name of its end at the remote.
+    pub remote_end: Name,
+    /// Its definition.
+    pub definition: Bridge,
+    /// Whether it is to forward its buffer and then delete itself.
+    pub is_deleting: bool,
+}
+
 impl StateMachine {
+    /// A number that changes whenever [`Self::active_bridges`] may have. It is local to this instance.
+    pub fn bridge_revision(&self) -> u64 {
+        self.catalog.destinations.bridge_revision
+    }
+
+    /// The number of bridges in all namespaces, without the ends of other clusters' bridges.
+    pub fn bridge_count(&self) -> u64 {
+        self.catalog.destinations.bridges().filter_map(|end| end.bridge()?.run.as_ref()).count() as u64
+    }
+
+    /// The bridges of all namespaces that are not paused, oldest first.
+    pub fn active_bridges(&self) -> Vec<ActiveBridge> {
+        let active = self.catalog.destinations.bridges().filter_map(|end| {
+            let run = end.bridge()?.run.as_ref().filter(|run| run.pause.is_none())?;
+            Some(ActiveBridge {
+                id: end.id,
+                namespace: end.namespace,
+                name: bridge_name(end)?,
+                owner: end.account,
+                remote_end: run.remote_end.clone(),
+                definition: run.definition.clone(),
+                is_deleting: run.is_deleting,
+            })
+        });
+        active.collect()
+    }
+
+    /// The owner of the bridge whose end has this registration.
+    pub fn bridge_owner(&self, id: RegistrationId) -> Option<Actor> {
+        let end = self.catalog.destinations.find(id).filter(|end| end.bridge().is_some())?;
+        Some(self.catalog.accounts.get(end.account)?.record.actor.clone())
+    }
+
+    /// Describes the bridge whose end has this registration, as of `now` or the last entry.
+    ///
+    /// # Errors
+    /// The checkpoint cannot be read.
+    pub fn bridge(&self, id: RegistrationId, now: Time) -> io::Result<Option<BridgeInfo>> {
+        let end = self.catalog.destinations.find(id).filter(|end| end.bridge().is_some());
+        end.map(|end| self.reader().bridge_info(end, now.max(self.catalog.time))).transpose()
+    }
+
     /// Whether a connection is open.
     pub fn has_connection(&self, id: ConnectionId) -> bool {
         self.catalog.connection(id).is_some()

@@ -128,6 +128,7 @@ impl Reader<'_> {
                 let stats = self.stats(client, now)?;
                 Answer::Inbox(Box::new(InboxInfo { registration, settings, retained, retry, dead_letter_queue, stats }))
             }
+            Query::Bridge(name) => Answer::Bridge(Box::new(self.find_bridge(grants, name, now)?)),
             Query::Topic(name) => {
                 self.catalog.topics.id_of(namespace, name).ok_or(ErrorCode::NoSuchTopic)?;
                 let log = self
@@ -184,6 +185,8 @@ impl Reader<'_> {
             | Query::Usage(_)
             | Query::Why(_)
             | Query::Workers { .. }
+            | Query::Bridges { .. }
+            | Query::Remotes
             | Query::History { .. }
             | Query::NamespaceStatus
             | Query::Backlog { .. }
@@ -236,11 +239,6 @@ impl Reader<'_> {
         })
     }
 
-    /// The age in milliseconds of the first message after the offset `after`.
-    pub(super) fn age_after(&self, destination: &Destination, after: u64, now: Time) -> io::Result<Option<u64>> {
-        Ok(destination.first_after(self.index, after)?.map(|first| now.0.saturating_sub(first.entered_at.0)))
-    }
-
     pub(super) fn queue_info(&self, destination: &Destination, now: Time) -> io::Result<QueueInfo> {
         let queue = destination.queue().ok_or_else(not_a_queue)?;
         let dead_letter_queue = self.catalog.dead_letter_queue(destination);
@@ -267,12 +265,6 @@ impl Reader<'_> {
             limited_by: self.catalog.limited_by(destination),
             pollers: Vec::new(),
         })
-    }
-
-    /// Number of messages in a queue, or 0 if it does not exist.
-    fn backlog_of_queue(&self, namespace: NamespaceId, name: &str) -> u64 {
-        let destinations = &self.catalog.destinations;
-        destinations.queue_key(namespace, name).map_or(0, |key| destinations.get(key).inbox.backlog())
     }
 
     /// Whether `name` is that of the default dead-letter queue of a queue, which will be created by the first dead letter.
@@ -325,7 +317,7 @@ impl Reader<'_> {
         Ok(CursorInfo {
             name: name.clone(),
             bookmark: Bookmark { log: topic.id, after: Offset(cursor.position) },
-            missed: missed(topic, cursor.position),
+            missed: topic.missed_after(cursor.position),
             idle_ms: now.0.saturating_sub(cursor.last_seen.0),
             stats: Stats { ready, oldest_age_ms, consumers, counters, rates, ..Stats::default() },
         })
@@ -357,7 +349,7 @@ impl Reader<'_> {
         let is_whole = self.add_range(&mut page, topic, after + 1, end.0)?;
         let last = page.runs.last().filter(|_| !is_whole).map_or(end, |run| run.deliveries.last_offset());
         let next = Bookmark { log: topic.id, after: last };
-        Ok((Answer::Read { next, missed: missed(topic, after), end }, page.runs))
+        Ok((Answer::Read { next, missed: topic.missed_after(after), end }, page.runs))
     }
 
     fn peek(
@@ -405,11 +397,6 @@ impl Reader<'_> {
         }
         (found.iter().take(limit).map(|client| client.info()).collect(), found.len() > limit)
     }
-}
-
-/// Number of offsets after `position` that a topic's limits have removed.
-pub(super) fn missed(topic: &Destination, position: u64) -> u64 {
-    topic.topic().map_or(0, |topic| topic.trimmed.saturating_sub(position))
 }
 
 /// Describes a schedule, without the next occurrences, which only the broker can compute.

@@ -43,6 +43,7 @@ impl<'a> Scan<'a, (Answer, Vec<PendingRun>)> {
         let answer = match query {
             Query::Queues { after, limit } => queues(grants, after, *limit, now).map(Answer::Queues),
             Query::Topics { after, limit } => topics(grants, after, *limit).map(Answer::Topics),
+            Query::Bridges { after, limit } => super::bridges::list(grants, after, *limit, now).map(Answer::Bridges),
             Query::Schedules { after, limit } => schedules(grants, after, *limit).map(Answer::Schedules),
             Query::Cursors { topic, after, limit } => cursors(grants, topic, after, *limit, now).map(Answer::Cursors),
             Query::Subscribers { topic, after, limit } => {

@@ -2,6 +2,7 @@
 
 mod access;
 mod answers;
+pub(crate) mod bridges;
 mod connections;
 mod contents;
 mod dry_run;

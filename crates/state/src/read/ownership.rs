@@ -2,6 +2,7 @@
 
 use std::ops::Bound;
 
+use restante_proto::bridge::END_PREFIX;
 use restante_proto::limits::HANDED_OVER_MAX;
 use restante_proto::messaging::sharing::Address;
 use restante_proto::request::query::Page;
@@ -13,6 +14,7 @@ use super::scan::{PartialPage, Scan};
 use crate::catalog::Catalog;
 use crate::catalog::amqp::exchanges::BindingList;
 use crate::catalog::destination::{Destination, Role};
+use crate::catalog::messaging::bridges::bridge_name;
 use crate::catalog::messaging::topics::Feed;
 use crate::entry::work::WorkBudget;
 
@@ -58,7 +60,7 @@ fn candidates<'a>(catalog: &'a Catalog, namespace: NamespaceId, after: Option<&'
     };
     let exchanges = &catalog.exchanges;
     // Each kind starts at `after` if that is of its kind, and else at its beginning.
-    let kinds: [&dyn Fn() -> Candidates<'a>; 8] = [
+    let kinds: [&dyn Fn() -> Candidates<'a>; 9] = [
         &|| {
             let from = if let Some(Subscription { subscriber, .. }) = after { Some(subscriber) } else { None };
             Box::new(addressed(from).flat_map(|subscriber| subscriptions(catalog, subscriber)))
@@ -87,6 +89,15 @@ fn candidates<'a>(catalog: &'a Catalog, namespace: NamespaceId, after: Option<&'
             let from = if let Some(Topic(name)) = after { Some(name) } else { None };
             Box::new(catalog.topics.after(namespace, from).map(|topic| Topic(topic.name.clone())))
         },
+        &|| {
+            let from =
+                if let Some(Bridge(name)) = after { Name::new(&format!("{END_PREFIX}{name}")).ok() } else { None };
+            let next = move |after: Option<&Name>| {
+                catalog.destinations.clients_with_prefix(namespace, END_PREFIX, after).next()
+            };
+            let ends = std::iter::successors(next(from.as_ref()), move |end| next(Some(&end.name)));
+            Box::new(ends.filter_map(bridge_name).map(Bridge))
+        },
     ];
     let first_kind = match after {
         None | Some(Subscription { .. }) => 0,
@@ -97,6 +108,7 @@ fn candidates<'a>(catalog: &'a Catalog, namespace: NamespaceId, after: Option<&'
         Some(Exchange(_)) => 5,
         Some(Queue(_)) => 6,
         Some(Topic(_)) => 7,
+        Some(Bridge(_)) => 8,
     };
     Box::new(Vec::from_iter(kinds[first_kind..].iter().map(|kind| kind())).into_iter().flatten())
 }

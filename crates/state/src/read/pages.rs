@@ -10,7 +10,7 @@ use restante_proto::request::query::Page;
 use restante_proto::routing::is_reply_queue;
 use restante_proto::security::permission::{Action, Grants, Kind};
 use restante_proto::wire::client::{Delivery, DeliveryRun};
-use restante_proto::{ConsumerId, ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, Sequence, Tag};
+use restante_proto::{ConsumerId, ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, Sequence, Tag, Time};
 
 use super::views::{Content, PendingRun};
 use crate::catalog::Catalog;
@@ -319,5 +319,16 @@ impl<'a> Reader<'a> {
             expires_at: expires_at.map(|deadline| deadline.to_elapsed(self.catalog.stamp())),
         });
         true
+    }
+
+    /// The age in milliseconds of the first message after the offset `after`.
+    pub(super) fn age_after(&self, destination: &Destination, after: u64, now: Time) -> io::Result<Option<u64>> {
+        Ok(destination.first_after(self.index, after)?.map(|first| now.0.saturating_sub(first.entered_at.0)))
+    }
+
+    /// Number of messages in a queue, or 0 if it does not exist.
+    pub(super) fn backlog_of_queue(&self, namespace: NamespaceId, name: &str) -> u64 {
+        let destinations = &self.catalog.destinations;
+        destinations.queue_key(namespace, name).map_or(0, |key| destinations.get(key).inbox.backlog())
     }
 }

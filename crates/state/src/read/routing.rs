@@ -148,7 +148,7 @@ impl Reader<'_> {
         })
     }
 
-    fn owner_name(&self, owner: Principal) -> Option<Name> {
+    pub(super) fn owner_name(&self, owner: Principal) -> Option<Name> {
         Some(self.catalog.accounts.get(owner)?.record.actor.subject.as_ref()?.name.clone())
     }
 }

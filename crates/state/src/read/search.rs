@@ -104,7 +104,9 @@ impl Reader<'_> {
         cursor: JobCursor,
         row: &mut Option<(Id, EndedJobs)>,
     ) -> io::Result<Advance> {
-        use JobState::{Acked, Blocked, Cancelled, DeadLettered, Delayed, Expired, InFlight, Ready, Retrying, Waiting};
+        use JobState::{
+            Acked, Blocked, Cancelled, DeadLettered, Delayed, Expired, Forwarded, InFlight, Ready, Retrying, Waiting,
+        };
         let wants = |states: &[JobState]| states.iter().any(|state| filter.has_state(*state));
         let queue = self.catalog.destinations.get(key);
         let [part, from, skip] = cursor.position;
@@ -130,7 +132,7 @@ impl Reader<'_> {
                 Ok(Some(([found.first + 1, 0], Some(self.catalog.queued_job(self.index, queue, found.head())?))))
             }
             DEAD if wants(&[DeadLettered]) => self.next_dead_letter(key, filter, from, cursor.as_of),
-            ENDED if wants(&[Acked, Cancelled, Expired]) => self.next_ended(key, filter, [from, skip], row),
+            ENDED if wants(&[Acked, Cancelled, Expired, Forwarded]) => self.next_ended(key, filter, [from, skip], row),
             CANCELLED if wants(&[Cancelled]) => {
                 let log = queue.log_id();
                 let next =

@@ -22,6 +22,7 @@ use super::scan::{Scan, ScanStep, ScanStop};
 use super::why::Link;
 use crate::catalog::amqp::lengths::Admission;
 use crate::catalog::destination::{Destination, Queue, Role};
+use crate::catalog::messaging::bridge_end::BRIDGE_BUILD;
 use crate::catalog::queuing::consumers::QueueConsumer;
 use crate::entry::actor::Principal;
 use crate::entry::work::WorkBudget;
@@ -135,7 +136,8 @@ impl Examiner<'_, '_> {
             && destination
                 .queue()
                 .is_none_or(|queue| queue.dead_letters_in.is_none() && destination.inbox.used_slots() == 0);
-        if is_idle || !self.step.shows(self.grants, destination) {
+        // The broker reports the problems of a bridge from its description.
+        if is_idle || destination.bridge().is_some() || !self.step.shows(self.grants, destination) {
             return Ok(());
         }
         match destination.queue() {
@@ -240,6 +242,13 @@ impl Examiner<'_, '_> {
                     self.report(of, QueueProblem::MessagesExpired, losses.lost, 0, None);
                 }
             }
+            Cause::Bridge if let left @ 1.. = queue.suspects + queue.declined_count() => {
+                // The jobs that a bridge takes are progress, so only the age of the oldest tells whether these wait for long.
+                let age_ms = self.reader.age_after(of, 0, self.now)?.unwrap_or(0);
+                if age_ms >= STANDSTILL_MS {
+                    self.report(of, QueueProblem::NoConsumer, left, age_ms, None);
+                }
+            }
             Cause::AllBusy if is_stalled && self.repeated_failures(of).is_none() => {
                 self.examine_starvation(of, queue, stalled_ms)?
             }
@@ -261,9 +270,11 @@ impl Examiner<'_, '_> {
             }
         }
         let declined_by_all = catalog.declined_by_all(of).map(|lane| lane.ready).sum();
+        let declined_by_some =
+            queue.declined.iter().filter(|lane| lane.builds != [BRIDGE_BUILD]).map(|lane| lane.ready).sum();
         let percent = catalog.dead_letter_percent(of);
         for (problem, count) in [
-            (QueueProblem::JobsDeclined, if declined_by_all > 0 { declined_by_all } else { queue.declined_count() }),
+            (QueueProblem::JobsDeclined, if declined_by_all > 0 { declined_by_all } else { declined_by_some }),
             (QueueProblem::JobsSuspected, queue.suspects),
             (QueueProblem::DeadLettersHigh, if percent >= DEAD_LETTER_WARNING_PERCENT { percent } else { 0 }),
         ] {

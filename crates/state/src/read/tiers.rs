@@ -9,7 +9,6 @@ use restante_proto::request::query::Query;
 use restante_proto::security::permission::Grants;
 use restante_proto::{Id, Offset};
 
-use super::answers::missed;
 use super::pages::{MessagePage, Reader};
 use super::views::PendingRun;
 use crate::catalog::destination::{Destination, counted_bytes};
@@ -100,7 +99,7 @@ impl Reader<'_> {
             log: topic.id,
             after: if topic.count_after(self.index, last)? > 0 { Offset(last) } else { end },
         };
-        Ok(Some(TieredPage { log: Id(log), object, offsets, next, missed: missed(topic, after), end }))
+        Ok(Some(TieredPage { log: Id(log), object, offsets, next, missed: topic.missed_after(after), end }))
     }
 
     /// See [`crate::StateMachine::local_runs`].

@@ -102,6 +102,8 @@ pub(super) fn explain<'a>(grants: &'a Grants, subject: &'a WhySubject, now: Time
         let now = now.max(reader.catalog.time);
         let chains = match (&mut chains, subject) {
             (Some(chains), _) => chains,
+            // The broker explains a bridge from its description.
+            (_, WhySubject::Bridge(_)) => return Err(ErrorCode::NoSuchBridge.into()),
             (_, WhySubject::Inbox(client)) => return reader.explain_inbox(grants, client, now, step),
             (_, WhySubject::Queue(name)) if reader.is_unused_dead_letter_queue(grants.namespace(), name) => {
                 return Ok(Explanation::default());
@@ -264,6 +266,10 @@ impl Reader<'_> {
             census.add(Cause::Declined, declined, None);
             census.add(Cause::Isolation, suspects, None);
             others = others.saturating_sub(declined + suspects);
+        } else if cause == Cause::Bridge {
+            let left = of.queue().map_or(0, |queue| queue.suspects + queue.declined_count());
+            census.add(Cause::NoConsumer, left, None);
+            others = others.saturating_sub(left);
         }
         census.add(cause, others, None);
         Ok(())

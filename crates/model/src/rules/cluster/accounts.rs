@@ -266,7 +266,7 @@ impl Model {
             Resource::Queues => _ = self.delete_queue(id),
             Resource::RetainedTopics => self.delete(id),
             Resource::Topics => self.delete_topic(owner.namespace, &name).expect("the topic exists"),
-            Resource::LastValues => self.set_last_value(owner.namespace, name, None),
+            Resource::LastValues => self.delete_last_value(owner.namespace, &name),
             Resource::IdempotencyKeys => self.delete_keys(id),
             _ => unreachable!("the other kinds are not deleted one by one"),
         }

@@ -1,12 +1,13 @@
 //! The owners of shared objects. An object works while it may act for any of them.
 
+use restante_proto::bridge::{BridgeChange, END_PREFIX};
 use restante_proto::messaging::topic::is_topic;
 use restante_proto::security::auth::Actor;
 use restante_proto::security::ownership::{ObjectOwner, SharedObject};
 use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{AccessKind, ErrorCode, Id, Name, NamespaceId};
 
-use crate::needs::to_send;
+use crate::needs::{bridge_change, to_send};
 use crate::state::{ensure, invalid, not_found};
 use crate::{Binding, Destination, Model, Owner, Role};
 
@@ -96,7 +97,7 @@ impl Model {
                 return copies.map(|id| (&self.bindings[&id].owner, none, none)).collect();
             }
             SharedObject::Subscription { subscriber, filter } => {
-                let of = self.resolve(namespace, subscriber).ok();
+                let of = self.resolve(namespace, subscriber).ok().filter(|it| it.bridge.is_none());
                 let found = of.and_then(|of| of.subscriptions.get(&subscription_key(filter)));
                 found.filter(|it| !it.is_of_session).map(|it| (&it.by, &it.co_owners[..], none))
             }
@@ -124,6 +125,7 @@ impl Model {
                 let own = &self.namespaces[&namespace];
                 own.topics.get(name).map(|_| (&own.topic_owners[name], none, none))
             }
+            SharedObject::Bridge(name) => self.bridge_end(namespace, name).map(|it| (&it.account, none, none)),
         };
         Vec::from_iter(found)
     }
@@ -157,6 +159,12 @@ impl Model {
                 })
             }
             SharedObject::Queue(_) | SharedObject::Topic(_) => true,
+            SharedObject::Bridge(name) => {
+                let end = self.bridge_end(namespace, name).and_then(|it| it.bridge.as_ref());
+                let definition = end.and_then(|it| Some(BridgeChange::Put(it.run.as_ref()?.definition.clone())));
+                let opening = BridgeChange::OpenEnd(end.and_then(|it| Some(it.source.as_ref()?.feed.clone())));
+                bridge_change(name, &definition.unwrap_or(opening)).iter().all(|need| self.meets(actor, need))
+            }
         }
     }
 
@@ -187,6 +195,7 @@ impl Model {
             let filters = of.subscriptions.keys().map(|(filter, _)| filter.clone());
             all.extend(filters.map(|filter| Subscription { subscriber: subscriber.clone(), filter }));
             all.extend([DeadLetterQueue(subscriber), DeadLetterExchange(of.name.clone()), Queue(of.name.clone())]);
+            all.extend(of.name.strip_prefix(END_PREFIX).and_then(|name| Name::new(name).ok()).map(Bridge));
         }
         all.extend(self.bindings.values().map(|it| Binding(it.binding.clone())));
         all.extend(self.schedules.values().map(|it| Schedule(it.name.clone())));
@@ -283,6 +292,12 @@ impl Model {
                 {
                     self.destinations[&id].account = new;
                 }
+            }
+            SharedObject::Bridge(name) => {
+                let id = id_of(self.bridge_end(namespace, name).ok_or(ErrorCode::NoSuchBridge));
+                self.destinations[&id].account = new;
+                self.destinations[&id].destination_end_mut().into_iter().for_each(|end| end.holder = None);
+                self.subscribe_buffer(id);
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Restoring a backup: the data stays, but every id that a client holds becomes invalid, and all connections end.
 
+use restante_proto::bridge::BridgePause;
 use restante_proto::{Id, IdBase, Offset, Stamp, Tag, Time, Timestamp};
 
 use crate::{Delayed, Destination, Life, Model, Servers, Status, Tracked};
@@ -17,12 +18,17 @@ impl Model {
         self.last_restore = (!self.follows_previous_release()).then_some((applied, None));
         self.applied = applied;
         self.servers = Servers { max_voters: self.servers.max_voters, ..Servers::default() };
-        self.destinations.rewrite(|_, Destination { inbox, topic, end, .. }| {
+        self.destinations.rewrite(|_, Destination { inbox, topic, end, bridge, .. }| {
             // The old cluster may have delivered any message since the backup.
             inbox.consumer = None;
             inbox.redelivered_up_to = *end;
             inbox.possibly_seen_up_to = Offset(0);
             topic.cursors.rewrite(|_, cursor| cursor.consumer = None);
+            // The new cluster may be a copy, which must not touch the remote.
+            bridge.iter_mut().flat_map(|it| &mut it.run).for_each(|run| run.pause = Some(BridgePause::Restored));
+            if let Some(source) = bridge.as_mut().and_then(|it| it.source.as_mut()) {
+                source.inherited = source.committed;
+            }
         });
         for id in self.consumers.keys_where(|consumer| !consumer.has_ended()) {
             let consumer = &mut self.consumers[&id];
@@ -74,6 +80,7 @@ impl Model {
         self.destinations.rewrite(|id, destination| {
             [id, &mut destination.id].into_iter().chain(&mut destination.queue.last_served).for_each(renew);
             destination.topic.cursors.rewrite(|_, cursor| cursor.epoch.0 = renewed(Id(cursor.epoch.0)).0);
+            destination.destination_end_mut().into_iter().flat_map(|end| &mut end.holder).for_each(renew);
             destination.messages.rewrite(|_, stored| {
                 if let Status::Leased(consumer, _) = &mut stored.status {
                     renew(consumer);

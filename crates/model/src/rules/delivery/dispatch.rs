@@ -77,6 +77,7 @@ impl Model {
         }
         self.dispatch_declined(queue, 0, draining);
         self.isolate_suspects(queue);
+        self.forward(queue);
         self.drop_heads(queue);
         if !self.leasable(&self.destinations[&queue]).is_empty() {
             self.emit(Event::Woken { place: self.place(queue) });
@@ -127,7 +128,7 @@ impl Model {
     }
 
     /// Takes units from the bucket of a queue that has a rate limit, to lease the message at `leased` or for another reason.
-    pub(super) fn spend(&mut self, id: Id, leased: Option<Offset>, units: impl Fn(RateLimit) -> u64) {
+    pub(in crate::rules) fn spend(&mut self, id: Id, leased: Option<Offset>, units: impl Fn(RateLimit) -> u64) {
         let refundable = leased.filter(|_| !self.follows_previous_release());
         let queue = &mut self.destinations[&id].queue;
         if let Some(limit) = queue.settings.rate_limit {

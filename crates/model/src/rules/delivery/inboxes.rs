@@ -60,6 +60,7 @@ impl Model {
             inbox.server = new.server.clone().or(inbox.server.take());
             if resumes { model.resume(id, new) } else { model.start_epoch(call, id, new) }
         });
+        self.refill(id);
         self.destinations[&id].attached()
     }
 
@@ -132,6 +133,7 @@ impl Model {
         let is_acked =
             |offset: &Offset| *offset <= up_to || ranges.iter().any(|(from, to)| from <= offset && offset <= to);
         self.ack_offsets(id, &Vec::from_iter(messages.keys().copied().filter(is_acked)));
+        self.confirm_buffer(id, ranges.last().map_or(up_to, |(_, last)| *last));
         Ok(Response::Acked(id, epoch, self.destinations[&id].floor()))
     }
 
@@ -155,6 +157,7 @@ impl Model {
     }
 
     pub(in crate::rules) fn report_floor(&mut self, id: RegistrationId) {
+        self.refill(id);
         self.trim_retained(id);
         let client = &self.destinations[&id];
         self.emit(Event::Acked { place: client.place(), epoch: client.inbox.epoch, floor: client.floor() });

@@ -262,11 +262,7 @@ impl Model {
         self.destinations[&place.id].messages[&offset].status = Status::Leased(id, tag);
         let stored = self.destinations[&place.id].messages[&offset].clone();
         self.destinations[&place.id].queue.has_served_suspect &= stored.history.is_suspect;
-        if !stored.history.is_suspect && stored.declined_by().is_none() {
-            let of = &mut self.destinations[&place.id];
-            of.queue.last_group.insert(stored.lease_priority(), stored.group);
-            of.queue.leases_in_round += u64::from(of.has_two_priorities());
-        }
+        self.destinations[&place.id].end_turn(&stored);
         self.require_exclusion(self.job_key(place.id, stored.message.id));
         self.spend(place.id, Some(offset), |limit| limit.per_ms);
         self.emit(Event::Leased { place, consumer: id, tag, lease, stored });

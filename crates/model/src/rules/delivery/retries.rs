@@ -167,10 +167,12 @@ impl Model {
         is_exhausted(self.destinations[&id].retry(), &self.destinations[&id].messages[&offset])
     }
 
-    /// An inbox's consumer works in order. If it ends with unacked messages up to `seen`, it failed on the first.
+    /// An inbox's consumer works in order. If it ends with unacked messages up to `seen`, it failed on the first. That of a
+    /// bridge ends with every outage.
     pub(super) fn count_abandoned(&mut self, id: RegistrationId, seen: Offset) {
         let client = &self.destinations[&id];
         if client.role == Role::Client
+            && client.bridge.is_none()
             && let Some((&first, _)) = client.messages.first()
             && first <= seen
             && self.fail_attempt(id, first, Some("the consumer ended without an ack"))
@@ -317,7 +319,8 @@ impl Model {
     /// A moved message keeps its delivery count, but starts over with its attempts and its age.
     fn move_to(&mut self, target: Id, stored: Stored, dead_letter: Option<DeadLetter>, awaits_turn: bool) {
         let cause = if dead_letter.is_some() { Arrival::DeadLettered } else { Arrival::Redriven };
-        let history = History { deliveries: stored.history.deliveries, dead_letter, ..History::default() };
+        let History { deliveries, is_cleared, .. } = stored.history;
+        let history = History { deliveries, dead_letter, is_cleared, ..History::default() };
         let entered_at = self.now.elapsed;
         let status = Status::Waiting;
         let stored = Stored { died_among: 0, max_attempts: None, declined: None, charged_to: None, ..stored };

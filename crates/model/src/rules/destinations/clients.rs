@@ -1,5 +1,6 @@
 //! Registrations, their servers and their presence.
 
+use restante_proto::bridge::is_end_name;
 use restante_proto::messaging::internal::{ANONYMOUS, is_reply_name};
 use restante_proto::request::operation::Outcome;
 use restante_proto::wire::client::{ClientInfo, PresenceChange, PresenceEvent};
@@ -58,6 +59,7 @@ impl Model {
         if let Some(holder) = self.inbox(call.namespace(), name) {
             return Err(ErrorCode::AlreadyRegistered { registration: holder.id });
         }
+        ensure(!is_end_name(name) || self.follows_release_0_3(), ErrorCode::ReservedName)?;
         self.check_new_client(call, name)?;
         self.check_storage(call, limits::DESTINATION_COST_BYTES)?;
         Ok(Outcome::Registered { registration: self.add_client(call, name, Some(server)) })

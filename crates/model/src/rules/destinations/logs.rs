@@ -23,6 +23,7 @@ impl Removal {
             Self::Purged | Self::Deleted => counters.purged += 1,
             Self::Cancelled => counters.cancelled += 1,
             Self::Replaced => counters.replaced += 1,
+            Self::Forwarded => counters.forwarded += 1,
             Self::Nacked => {}
         }
     }
@@ -57,6 +58,7 @@ impl Destination {
             inbox,
             queue,
             topic,
+            bridge: None,
         }
     }
 }
@@ -229,6 +231,7 @@ impl Model {
     pub(in crate::rules) fn withdraw(&mut self, id: Id, offset: Offset, cause: Removal) {
         self.remove(id, offset, cause);
         if self.destinations[&id].is_inbox() {
+            self.refill(id);
             self.emit(Event::Withdrawn { place: self.place(id), offset, cause });
         }
         self.issue_receipts();

@@ -161,8 +161,8 @@ impl Model {
         let CancelledJob { stored, due, sender, .. } = self.cancelled_jobs.take(&key).expect("the job is kept");
         sender.iter().for_each(|sender| self.open_account(sender));
         self.emit(Event::CancelledLeft { message: stored.message.clone(), retried: true });
-        let History { deliveries, dead_letter, rerouted, .. } = stored.history.clone();
-        let history = History { deliveries, dead_letter, rerouted, ..History::default() };
+        let History { deliveries, dead_letter, rerouted, is_cleared, .. } = stored.history.clone();
+        let history = History { deliveries, dead_letter, rerouted, is_cleared, ..History::default() };
         // The job arrives as a late one, so that the record of its next end replaces that of the cancel.
         let newest = &mut self.destinations[&queue].queue.newest;
         *newest = id.max(*newest);

@@ -176,6 +176,7 @@ impl Model {
             }
             (Verdict::Failed(JobState::Cancelled), _) => (WaitEnd::DependencyCancelled, "was cancelled"),
             (Verdict::Failed(JobState::Expired), _) => (WaitEnd::DependencyFailed, "has expired"),
+            (Verdict::Failed(JobState::Forwarded), _) => (WaitEnd::DependencyFailed, "was forwarded by a bridge"),
             (Verdict::Failed(JobState::Forgotten), _) => (WaitEnd::DependencyFailed, "was deleted"),
             _ => (WaitEnd::DependencyFailed, "has failed"),
         };

@@ -48,6 +48,7 @@ impl Model {
             Removal::DeadLettered => JobState::DeadLettered,
             Removal::Cancelled => JobState::Cancelled,
             Removal::Expired => JobState::Expired,
+            Removal::Forwarded => JobState::Forwarded,
             _ => JobState::Forgotten,
         };
         let job = self.job_key(id, stored.message.id);

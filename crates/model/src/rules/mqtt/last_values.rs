@@ -57,7 +57,7 @@ impl Model {
             if !self.reaches_deletion() {
                 return Outcome::Removed { messages, more: true, as_of: None };
             }
-            self.set_last_value(namespace, topic.clone(), None);
+            self.delete_last_value(namespace, topic);
             messages += 1;
         }
         Outcome::Removed { messages, more: false, as_of: None }
@@ -101,6 +101,17 @@ impl Model {
     /// from `from` on. None is skipped, and no message is dropped for them. Returns the topic
     /// from which a further command continues.
     pub(super) fn replay(&mut self, id: RegistrationId, reader: &Actor, filters: &[&str], from: &str) -> Option<Name> {
+        self.replay_where(id, reader, |topic, _| filters.iter().any(|filter| covers(filter, topic)), from)
+    }
+
+    /// Like [`Self::replay`], for the values that `is_wanted` selects.
+    pub(in crate::rules) fn replay_where(
+        &mut self,
+        id: RegistrationId,
+        reader: &Actor,
+        is_wanted: impl Fn(&str, &Message) -> bool,
+        from: &str,
+    ) -> Option<Name> {
         let values = self.namespaces[&self.destinations[&id].namespace].last_values.clone();
         self.entry.work.senders.insert(((self.destinations[&id].namespace, false), None));
         for (topic, Kept { message, .. }) in values.iter().filter(|(topic, _)| ***topic >= *from) {
@@ -109,15 +120,8 @@ impl Model {
                 return Some(topic.clone());
             }
             self.entry.work.has_progressed = true;
-            if !filters.iter().any(|filter| covers(filter, topic))
-                || !self.permits_in(
-                    reader,
-                    Some(self.destinations[&id].name.as_str()),
-                    Action::Subscribe,
-                    Kind::Topic,
-                    topic,
-                )
-            {
+            let session = self.sessions.get(&id).map(|_| self.destinations[&id].name.as_str());
+            if !is_wanted(topic, message) || !self.permits_in(reader, session, Action::Subscribe, Kind::Topic, topic) {
                 continue;
             }
             if !self.follows_previous_release() {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use restante_proto::bridge::is_end_name;
 use restante_proto::messaging::consumer::{Attach, Attached};
 use restante_proto::messaging::internal::is_reply_name;
 use restante_proto::messaging::session::{SessionState, Will, is_assigned_name};
@@ -33,6 +34,7 @@ impl Model {
         let session = client.and_then(|id| self.sessions.get(&id));
         new.resumes(attach, Epoch(session.map_or(0, |session| session.producer.0)), None)?;
         ensure(!is_reply_name(&name), ErrorCode::ReservedName)?;
+        ensure(!is_end_name(&name) || self.follows_release_0_3(), ErrorCode::ReservedName)?;
         match (client, session) {
             (None, _) => self.check_new_client(call, &name)?,
             (Some(registration), None) => {

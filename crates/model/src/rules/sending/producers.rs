@@ -65,6 +65,7 @@ impl Model {
             ANONYMOUS => self.ensure_anonymous(call.owner()),
             _ => self.client(call.namespace(), name)?.id,
         };
+        self.check_bridge_owner(&call.actor, &self.destinations[&registration])?;
         let open = || self.producers.iter().filter(|(_, it)| it.sender == registration && it.connected_by.is_none());
         if let Some((&producer, _)) =
             open().find(|(_, it)| it.request_id == Some(request_id) && it.owner == call.owner())
@@ -170,6 +171,9 @@ impl Model {
                     return self.emit(Event::sent(producer, sequence, Err(SendFailure::Blocked(quota)), false));
                 }
                 self.producers[&producer].last = sequence;
+                if let SendOutcome::Rejected(_) = ack.outcome {
+                    self.release_position(producer);
+                }
                 if let SendOutcome::Rejected(rejection) = ack.outcome
                     && may_close_connection(rejection, content)
                     && self.producers[&producer].request_id.is_none()

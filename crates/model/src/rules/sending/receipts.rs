@@ -26,9 +26,12 @@ impl Model {
             Removal::Deleted => outcome.ended += 1,
             Removal::Expired => outcome.expired += 1,
             Removal::DeadLettered => outcome.dead_lettered += 1,
-            Removal::Dropped | Removal::Redriven | Removal::Purged | Removal::Cancelled | Removal::Replaced => {
-                outcome.dropped += 1
-            }
+            Removal::Dropped
+            | Removal::Redriven
+            | Removal::Purged
+            | Removal::Cancelled
+            | Removal::Replaced
+            | Removal::Forwarded => outcome.dropped += 1,
         }
         self.complete_receipt(stored.message.id);
     }

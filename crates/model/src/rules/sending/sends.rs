@@ -150,6 +150,7 @@ impl Model {
     ) {
         self.deduplicate(call, (call.id, numbering), (to, options), &content, |model| match to {
             Target::AckAndSend(request) => model.ack_and_send(call, numbering, request, options, content.clone()),
+            Target::Position(advance) => model.advance_position(numbering.producer, advance),
             Target::Job(job) => {
                 model.send_job(&call.actor, model.compose(call.id, numbering, content.clone()), job, options)
             }
@@ -172,13 +173,20 @@ impl Model {
             if reads_headers { key_fingerprints(to, options, content) } else { vec![fingerprint.clone()] };
         let fans_out = match to {
             Target::Job(job) => !job.depends_on().is_empty(),
-            _ => !matches!(to, Target::Client(_) | Target::Queue(_)),
+            _ => !matches!(to, Target::Client(_) | Target::Queue(_) | Target::Position(_)),
         };
-        self.send_once(call, numbering, (Some(fingerprint), content), fans_out, |model| {
+        let producer = numbering.producer;
+        let is_message = !matches!(to, Target::Position(_));
+        let is_fenced = is_message && self.lacks_position(producer);
+        self.send_once(call, numbering, (Some(fingerprint), content), fans_out && !is_fenced, |model| {
+            if is_fenced {
+                return SendRejection::PositionMismatch.into();
+            }
             let send = |model: &mut Self| send(model).map(|outcome| SendAck::new(outcome, id));
-            let result =
-                model.once_per_key(numbering.producer, (to, content), options.idempotency_key, fingerprints, send);
-            result.unwrap_or_else(SendAck::from)
+            let result = model.once_per_key(producer, (to, content), options.idempotency_key, fingerprints, send);
+            result.iter().filter(|_| is_message).for_each(|ack| model.count_in_position(producer, ack.outcome));
+            let cost = content.len() as u64 + limits::MESSAGE_OVERHEAD_BYTES;
+            result.unwrap_or_else(|rejection| model.rejection_for_bridge(producer, (to, cost), rejection).into())
         });
     }
 
@@ -404,13 +412,13 @@ impl Model {
         let only =
             |id, full| ensure(!is_full(id), full).map(|()| Route { recipients: [id].into(), ..Route::default() });
         match &outgoing.to {
-            Target::Client(name) => only(self.inbox(namespace, name).ok_or(NoSuchClient)?.id, InboxFull),
+            Target::Client(name) => only(self.recipient(namespace, name).ok_or(NoSuchClient)?.id, InboxFull),
             Target::Queue(name) => only(self.usable_queue(namespace, name).or(Err(NoSuchQueue))?.id, QueueFull),
             Target::Clients(names) => {
                 let mut route = Route::default();
                 let mut unreached = Unreached::default();
                 for (index, name) in names.iter().enumerate() {
-                    match self.inbox(namespace, name) {
+                    match self.recipient(namespace, name) {
                         None => unreached.unknown |= 1 << index,
                         Some(inbox) if is_full(inbox.id) => unreached.full |= 1 << index,
                         Some(inbox) => _ = route.recipients.insert(inbox.id),
@@ -421,12 +429,16 @@ impl Model {
             Target::Topic(_) | Target::Broadcast => {
                 let route = self.fan_out(namespace, &outgoing.stored.message, load);
                 ensure(!(options.mandatory && route.is_unroutable()), NoSubscribers)?;
+                // A bridge waits for a full subscriber, so it is told if its message can never fit.
+                let never_fits = route.overfull.iter().any(|id| outgoing.stored.message.cost() > self.limit(*id).bytes);
+                ensure(!(never_fits && self.destinations[&outgoing.sender].bridge.is_some()), LargerThanQueue)?;
                 ensure(route.overfull.is_empty(), SubscriberFull)?;
                 // A delayed publish goes to those who subscribe when it is due.
                 Ok(if outgoing.due.is_some() { Route::default() } else { route })
             }
             Target::Exchange(_) => unreachable!("an exchange routes by its bindings"),
             Target::Job(_) => unreachable!("a job is routed to its queue"),
+            Target::Position(_) => unreachable!("a change of the position is no message"),
             Target::AckAndSend(_) => unreachable!("each result is routed by itself"),
         }
     }
@@ -528,7 +540,7 @@ impl Model {
     /// it is suspended. The subscriptions of a session match only what their user may read.
     fn policies(&self, subscriber: &Destination, message: &Message) -> Vec<Option<(bool, WhenFull)>> {
         let Some(topic) = &message.topic else {
-            let is_client = subscriber.role == Role::Client;
+            let is_client = subscriber.role == Role::Client && subscriber.bridge.is_none();
             return Vec::from_iter(is_client.then(|| Some((self.is_offline(subscriber), WhenFull::Skip))));
         };
         let matching = subscriber
@@ -663,6 +675,7 @@ impl Model {
                     cause: Removal::Acked,
                 });
                 self.ack_offsets(*registration, &[*offset]);
+                self.confirm_buffer(*registration, *offset);
             }
             Delivered::Cursor { cursor, offset } => {
                 self.commit_cursor(call, cursor, *offset, false).expect("the cursor is open")

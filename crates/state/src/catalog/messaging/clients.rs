@@ -201,10 +201,17 @@ impl Catalog {
             && actor.is_some_and(|it| !self.access.is_deleted(it) && !self.access.is_admin(it))
     }
 
-    /// Checks that the inbox at `key` is not that of another user's session, unless the actor is an administrator. It
+    /// Checks that the client at `key` is not the end of another user's bridge, unless the actor is an administrator.
+    pub(crate) fn check_bridge_owner(&self, acting: &Acting, key: u32) -> Result<(), ErrorCode> {
+        let client = self.destinations.get(key);
+        let is_foreign = client.bridge().is_some() && !acting.may_use(Some(client.account));
+        if is_foreign && !self.access.is_admin(&acting.actor) { Err(ErrorCode::NotOwner) } else { Ok(()) }
+    }
+
+    /// Checks that the inbox at `key` is not that of another user's session or bridge, unless the actor is an administrator. It
     /// holds what that user may subscribe to, and MQTT users often share one pattern of client ids.
     pub(crate) fn check_session_inbox(&self, acting: &Acting, key: u32) -> Result<(), ErrorCode> {
         let is_denied = self.has_foreign_session(acting, key) && !self.access.is_admin(&acting.actor);
-        if is_denied { Err(ErrorCode::NotOwner) } else { Ok(()) }
+        if is_denied { Err(ErrorCode::NotOwner) } else { self.check_bridge_owner(acting, key) }
     }
 }

@@ -33,6 +33,7 @@ impl Catalog {
             (_, (0, QueueLimit::Concurrency)) => Cause::ConcurrencyLimit,
             (_, (0, QueueLimit::Results)) => Cause::ResultsLimit,
             _ if self.consumers.of_queue(of.log_id(), Id(0)).any(is_working) => Cause::AllBusy,
+            _ if self.destinations.bridges_of(of).next().is_some() => Cause::Bridge,
             _ => Cause::NoConsumer,
         })
     }
@@ -73,6 +74,10 @@ impl Catalog {
             Cause::AllBusy if is_suspect => Cause::Isolation,
             Cause::AllBusy if annotation.declined.as_ref().is_some_and(|it| is_declined_by_all(&it.builds)) => {
                 Cause::Declined
+            }
+            // A bridge takes neither.
+            Cause::Bridge if is_suspect || annotation.declined.as_ref().is_some_and(|it| !it.builds.is_empty()) => {
+                Cause::NoConsumer
             }
             cause => cause,
         })

@@ -203,6 +203,7 @@ fn select(
         None => {
             let policy = |key| Policy { is_offline: catalog.is_offline(key), when_full: WhenFull::Skip };
             let clients = catalog.destinations.names(namespace).oldest_clients();
+            let clients = clients.filter(|key| catalog.destinations.get(*key).bridge().is_none());
             let clients: Vec<_> = clients.map(|key| (key, Some(policy(key)))).collect();
             let lookups = clients.len();
             (clients, lookups, lookups as u64 / 2)

@@ -160,6 +160,12 @@ impl Found {
         }
         Some(route)
     }
+
+    /// The keys of the targets because of which there is no [plan](Self::plan).
+    pub fn waits_for(&self, catalog: &Catalog, load: impl Fn(u32) -> Load) -> impl Iterator<Item = u32> {
+        let waits = move |target: &&Target| matches!(target.verdict(catalog, load(target.key)), Verdict::Wait);
+        self.targets.iter().filter(waits).map(|target| target.key)
+    }
 }
 
 /// The keys of the destinations that a send affects.

@@ -12,6 +12,8 @@ use super::access::not_found;
 use super::co_owners::CoOwners;
 use crate::catalog::changes::{Charged, DirtyKey};
 use crate::catalog::destination::{Accounted, Destination};
+use crate::catalog::messaging::bridge_end::BridgeEnd;
+use crate::catalog::messaging::bridges::may_own_end;
 use crate::catalog::messaging::topics::Subscribed;
 use crate::catalog::objects::Catalog;
 use crate::catalog::router::permissions::{self, Owners};
@@ -44,7 +46,7 @@ impl Catalog {
         let queue = |name| self.destinations.queue_key(namespace, name).map(|key| self.destinations.get(key));
         Some(match object {
             SharedObject::Subscription { subscriber, filter } => {
-                let key = resolve(subscriber)?;
+                let key = resolve(subscriber).filter(|key| self.destinations.get(*key).bridge().is_none())?;
                 let subscribed = self.shared_subscription(key, filter)?;
                 let session = self.session_name_at(self.destinations.get(key).log_id());
                 Shared::new(Owners { others: subscribed.co_owners(), ..sole(subscribed.by) }, move |grants| {
@@ -83,6 +85,10 @@ impl Catalog {
             }
             SharedObject::Topic(name) => {
                 Shared::new(sole(self.topics.get(self.topics.id_of(namespace, name)?)?.account), |_| true)
+            }
+            SharedObject::Bridge(name) => {
+                let end = self.destinations.get(self.bridge_key(namespace, name)?);
+                Shared::new(sole(end.account), |grants| may_own_end(&grants, end))
             }
         })
     }
@@ -229,6 +235,19 @@ impl Catalog {
                     self.recharge(log, heir.principal);
                 }
             }
+            SharedObject::Bridge(name) => {
+                let key = self.bridge_key(namespace, name)?;
+                self.recharge(key, heir.principal);
+                // The producers of the previous owner lose the position, and the leader runs the bridge for the new one.
+                self.destinations.change_bridge(key, |client| {
+                    client
+                        .bridge_mut()
+                        .and_then(BridgeEnd::destination_mut)
+                        .into_iter()
+                        .for_each(|end| end.holder = None)
+                });
+                self.subscribe_buffer(key);
+            }
         }
         Some(())
     }
@@ -278,7 +297,7 @@ impl Catalog {
         true
     }
 
-    /// The owners of the subscription of `subscriber` to `filter`. None are listed for that of a session.
+    /// The owners of the subscription of `subscriber` to `filter`. None are listed for that of a session or a bridge.
     pub(crate) fn subscription_owners(
         &self,
         namespace: NamespaceId,
