@@ -1,5 +1,6 @@
 //! The target of audit events, and how they describe changes.
 
+use restante_proto::bridge::BridgeChange;
 use restante_proto::job::declaration::ReleaseChange;
 use restante_proto::job::search::JobAction;
 use restante_proto::messaging::internal::is_reply_name;
@@ -92,6 +93,20 @@ pub(crate) fn describe_administration(command: &Command<'_>) -> Option<String> {
         Operation::PauseSchedule { name, paused: false } => format!("resume schedule {name}"),
         Operation::RunSchedule { name } => format!("run schedule {name}"),
         Operation::DeleteSchedule { name } => format!("delete schedule {name}"),
+        Operation::Bridge { name, change } => match &**change {
+            BridgeChange::Put(bridge) => {
+                format!("set bridge {name} for {} and remote {}", bridge.source, bridge.remote)
+            }
+            BridgeChange::SetPaused(true) => format!("pause bridge {name}"),
+            BridgeChange::SetPaused(false) => format!("resume bridge {name}"),
+            BridgeChange::Delete { force: false } => format!("delete bridge {name}"),
+            BridgeChange::Delete { force: true } => format!("delete bridge {name} with its buffer"),
+            BridgeChange::OpenEnd(_)
+            | BridgeChange::StopFeed
+            | BridgeChange::CopyLastValues
+            | BridgeChange::Commit { .. }
+            | BridgeChange::Report(_) => return None,
+        },
         Operation::ChangeRelease { release, change } => match **change {
             ReleaseChange::Activate => format!("activate release {release}"),
             ReleaseChange::Delete => format!("delete release {release}"),

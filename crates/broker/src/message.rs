@@ -64,6 +64,7 @@ pub(crate) fn describe(to: &Target<'_>) -> String {
         Target::Exchange("") => "the default exchange".to_owned(),
         Target::Exchange(name) => format!("exchange {name}"),
         Target::Job(job) => format!("queue {}", job.queue),
+        Target::Position(_) => "the position of a bridge".to_owned(),
         Target::AckAndSend(operation) => match &operation.results[..] {
             [result] => describe(&result.to.target()),
             results => format!("{} destinations", results.len()),

@@ -250,6 +250,7 @@ fn describe_failure(JobInfo { id, state, error, .. }: &JobInfo) -> String {
     match state {
         JobState::DeadLettered => format!("job {id} was dead-lettered{error}"),
         JobState::Cancelled => format!("job {id} was cancelled{error}"),
+        JobState::Forwarded => format!("job {id} was forwarded by a bridge, and its result does not return"),
         JobState::Expired => format!("job {id} has expired{error}"),
         _ => format!("job {id} has ended, but its queue has no record of how; set or raise the queue's result TTL"),
     }

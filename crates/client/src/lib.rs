@@ -13,6 +13,7 @@
 //! * [`Queue::why`] explains why jobs wait, and [`JobHandle::requeue`] and [`Queue::pause_jobs`] resolve that without losing any.
 //! * [`ScheduleHandle`] has the cluster send a message by a cron expression or at an interval.
 //! * [`Topic`] manages a topic. If it is retained, a [`TopicReader`] replays its messages and then follows new ones.
+//! * [`BridgeHandle`] has the cluster carry messages to or from another cluster or an MQTT broker.
 //! * [`Requester`] implements request/reply with a deadline.
 //! * [`Presence`] reports clients registering, connecting and leaving.
 //! * [`Admin`] changes cluster membership, reads the status and downloads backups.
@@ -54,7 +55,7 @@ pub use restante_proto::limits::usage;
 pub use restante_proto::messaging::consumer::ConsumerLabel;
 pub use restante_proto::messaging::retention::{Bookmark, Retention, Start};
 pub use restante_proto::messaging::sharing::{
-    Address, Delivered, DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Recipients, WhenFull,
+    Address, Delivered, DeliveryOutcome, DeliveryReceipt, InboxSettings, LastValue, Overflow, Recipients, WhenFull,
 };
 pub use restante_proto::monitoring::{cluster, explanation, history, overview};
 pub use restante_proto::queue::controls::{Mute, PauseTarget, QueueProblem};
@@ -78,7 +79,7 @@ pub use restante_proto::wire::client::{
 };
 pub use restante_proto::{
     ConsumerId, ErrorCode, Id, InboxQuota, MessageId, Name, Offset, Quotas, RegistrationId, SendRejection, Sequence,
-    ServerAddress, Tag, Timestamp, routing,
+    ServerAddress, Tag, Timestamp, bridge, routing,
 };
 pub use restante_runtime::WatchReceiver;
 #[cfg(feature = "tls")]
@@ -87,13 +88,15 @@ pub use restante_runtime::tls::TlsError;
 
 pub use self::api::{
     Access, AckAndSendError, AckAndSendFuture, AckFuture, Admin, Backup, BackupError, BatchAckFuture, BatchError,
-    BulkAction, CORRELATION_ID, Changed, Client, Consumer, Cursor, DEADLINE_MS, InboxPage, Interrupted, Job,
-    JobContext, JobCounts, JobHandle, NackFuture, NewToken, Outgoing, Presence, PresenceChange, Producer,
+    BridgeHandle, BulkAction, CORRELATION_ID, Changed, Client, Consumer, Cursor, DEADLINE_MS, InboxPage, Interrupted,
+    Job, JobContext, JobCounts, JobHandle, NackFuture, NewToken, Outgoing, Presence, PresenceChange, Producer,
     PublishAckFuture, Queue, QueueConsumer, QueueOptions, QueuePage, QueuedMessage, REPLY_TO, ReceiptFuture, Redriven,
     ReleaseHandle, RequestError, Requester, RetentionOptions, RetryOptions, Routing, ScheduleHandle, ScheduledMessage,
     Slot, Topic, TopicEvent, TopicReader, Totals, TrackedSend, Verdict, Worker, Workers, default_max_wait,
     unique_key_hash,
 };
+#[doc(hidden)]
+pub use self::connection::dialer::is_loopback;
 pub use self::credentials::Credentials;
 pub use self::error::{AbortReason, Error, ReceiptError, RetryObstacle, SendError};
 pub use self::message::{Delivery, DeliveryBatch, Interruption, Message, PublishAck, Registration};

@@ -11,7 +11,8 @@ use crate::error::Error;
 use restante_proto::job::dependencies::{JobRef, Unique, Wait};
 use restante_proto::limits;
 use restante_proto::messaging::idempotency::key_hash;
-use restante_proto::messaging::sharing::{Address, DeliveryReceipt, SendOptions};
+use restante_proto::messaging::session::RETAIN_HEADER;
+use restante_proto::messaging::sharing::{Address, DeliveryReceipt, LastValue, SendOptions};
 use restante_proto::queue::{DeadLetter, History, Nack};
 use restante_proto::request::command::{Headers, MESSAGE_GROUP, MESSAGE_KEY, TASK, encode_content};
 use restante_proto::{MessageId, Name, Offset, ProducerId, RegistrationId, Sequence, Time};
@@ -140,6 +141,18 @@ impl Message {
     pub fn deliver_at(mut self, instant: SystemTime) -> Self {
         self.options.deliver_at = Some(instant.into());
         self
+    }
+
+    /// Also sets or clears the last value of the topic, which MQTT calls its retained message. Only a publish can have this option.
+    ///
+    /// The message gets the header `mqtt-retain`, by which subscribers and bridges recognize the change.
+    #[must_use]
+    pub fn last_value(mut self, change: LastValue) -> Self {
+        self.options.last_value = Some(change);
+        match self.headers.iter().any(|(name, _)| name == RETAIN_HEADER) {
+            true => self,
+            false => self.header(RETAIN_HEADER, "true"),
+        }
     }
 
     /// Makes the message expire at this elapsed time of the cluster at the latest.

@@ -21,6 +21,9 @@ pub struct ClientSettings {
     /// The server to connect to if it is ready within `connect_timeout`. The client does not return to it after a
     /// failover. Through a load balancer, it reconnects for that long until the balancer picks this server.
     pub preferred_server: Option<Name>,
+    /// Whether the client also dials the addresses that the servers advertise. Turn it off if those lead elsewhere from here, as they can
+    /// behind NAT. Default: `true`.
+    pub discovers_servers: bool,
     /// The id of the only cluster that the client may use. By default it stays with the first cluster that it reaches, and
     /// moves only to one that was restored from it, once the first has not answered for 5 s.
     pub cluster: Option<ClusterId>,
@@ -92,6 +95,7 @@ impl ClientSettings {
         Self {
             servers: servers.into_iter().map(Into::into).collect(),
             preferred_server: None,
+            discovers_servers: true,
             cluster: None,
             credentials: None,
             namespace: None,

@@ -25,7 +25,7 @@ pub fn accepted_packet_bytes(max_payload: usize) -> usize {
 }
 
 /// The sizes of the fixed header and of the whole packet at the start of `input`, once that header is complete.
-fn sizes(input: &[u8]) -> Result<Option<(usize, usize)>, Failure> {
+pub(crate) fn sizes(input: &[u8]) -> Result<Option<(usize, usize)>, Failure> {
     let mut remaining = 0;
     for (index, byte) in input.iter().skip(1).enumerate() {
         remaining |= usize::from(byte & 0x7f) << (7 * index);
@@ -61,7 +61,7 @@ pub fn protocol_of(input: &[u8]) -> Option<Protocol> {
 }
 
 /// The position of the protocol level in the CONNECT at the start of `input`. The connect flags follow it.
-fn level_position(input: &[u8]) -> Option<usize> {
+pub(crate) fn level_position(input: &[u8]) -> Option<usize> {
     let (header, _) = sizes(input).ok()??;
     Some(header + 2 + usize::from(u16::from_be_bytes(*input.get(header..)?.first_chunk()?)))
 }
@@ -82,7 +82,7 @@ fn retains_missing_will(packet: &[u8]) -> bool {
         && flags().is_some_and(|flags| flags & (WILL | WILL_RETAIN) == WILL_RETAIN)
 }
 
-fn malformed(reason: impl std::fmt::Display) -> Failure {
+pub(crate) fn malformed(reason: impl std::fmt::Display) -> Failure {
     Failure::new(Code::MalformedPacket, format_args!("malformed packet: {reason}"))
 }
 
@@ -116,7 +116,7 @@ fn from_error(error: v5::ErrorV5) -> Failure {
 }
 
 /// Translates a packet from an MQTT 3 client.
-fn upgrade(packet: v3::Packet) -> Result<Packet, Failure> {
+pub(crate) fn upgrade(packet: v3::Packet) -> Result<Packet, Failure> {
     Ok(match packet {
         v3::Packet::Connect(connect) => Packet::Connect(v5::Connect {
             protocol: connect.protocol,

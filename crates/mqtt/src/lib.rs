@@ -8,10 +8,12 @@
 //! * `abandonment`: tells whether a client has given up on its CONNECT.
 //! * `statistics`: reads the values of the `$SYS` topics.
 //! * [`session`]: the protocol's rules for one connection. Pure.
+//! * [`client`]: the codec and the mapping of messages for bridges, which are clients of other brokers. Pure.
 //! * `message` and `topic`: map properties to headers, and topic names to addresses. Pure.
 //! * [`codec`]: splits the input into packets, and translates MQTT 3 to and from MQTT 5. Pure.
 
 mod abandonment;
+pub mod client;
 pub mod codec;
 mod connection;
 mod failure;

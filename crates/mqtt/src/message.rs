@@ -11,7 +11,7 @@ use bytes::Bytes;
 use mqtt_proto::v5::{DisconnectReasonCode as Code, PublishProperties, UserProperty};
 use mqtt_proto::{QoS, TopicName};
 use restante_broker::OutgoingMessage;
-use restante_proto::messaging::session::QOS_HEADER as QOS;
+use restante_proto::messaging::session::{QOS_HEADER as QOS, RETAIN_HEADER as RETAIN};
 use restante_proto::messaging::sharing::{Address, LastValue, SendOptions};
 use restante_proto::request::command::{
     CORRELATION_ID, Headers, REPLY_TO, RESPONSE_TOPIC, decode_content, encode_content,
@@ -25,7 +25,6 @@ use crate::topic::{address_of, topic_name};
 const CONTENT_TYPE: &str = "content-type";
 /// The start of every header that only MQTT uses.
 const PREFIX: &str = "mqtt-";
-const RETAIN: &str = "mqtt-retain";
 const PAYLOAD_FORMAT: &str = "mqtt-payload-format";
 /// Correlation data that is not text, in base64.
 const CORRELATION_DATA: &str = "mqtt-correlation-data";
@@ -70,7 +69,7 @@ impl Message {
         Ok(OutgoingMessage { to: to.into(), options, content })
     }
 
-    fn headers(&self) -> Headers {
+    pub fn headers(&self) -> Headers {
         let mut headers = Headers::new();
         let properties = &self.properties;
         let mut add = |name: &str, value: &str| headers.push((name.to_owned(), value.to_owned()));
@@ -105,8 +104,14 @@ impl Message {
     pub fn from_content(content: &Bytes) -> Self {
         // The broker has validated the content. Only a delivery receipt has none.
         let (headers, payload) = decode_content(content).unwrap_or_default();
+        Self::from_headers(&headers, payload)
+    }
+
+    /// Like [`Self::from_content`], for content that is already decoded.
+    pub fn from_headers(headers: &Headers, payload: Bytes) -> Self {
+        let is_string = |text: &str| text.len() <= usize::from(u16::MAX) && is_allowed(text);
         let mut message = Self { qos: QoS::Level2, retain: false, properties: PublishProperties::default(), payload };
-        for (name, value) in headers.iter().filter(|(name, value)| is_allowed(name) && is_allowed(value)) {
+        for (name, value) in headers.iter().filter(|(name, value)| is_string(name) && is_string(value)) {
             message.set(name, value);
         }
         message

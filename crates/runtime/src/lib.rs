@@ -33,7 +33,8 @@ pub use probe::Probe;
 pub use real::RealNetwork;
 pub use real::directory::RealDisk;
 pub use real::lock_file::LockFile;
-pub use task::{AnyOutput, BlockingWork, JoinHandle, blocking, blocking_briefly, run_server, spawn};
+pub use real::read_secret_file;
+pub use task::{AbortOnDrop, AnyOutput, BlockingWork, JoinHandle, blocking, blocking_briefly, run_server, spawn};
 pub use tls::{TlsInfo, VerifiedCertificate};
 pub use watch::{WatchClosed, WatchReceiver, WatchRef, WatchSender, watch};
 

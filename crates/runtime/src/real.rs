@@ -18,6 +18,15 @@ use tokio::sync::mpsc;
 
 use super::{BoxFuture, Connection, File, Listener, Network};
 
+/// Reads a file with a password or a token. Like certificates, such files are outside the data directory, and are never simulated.
+///
+/// # Errors
+/// The file is unreadable, or is not UTF-8.
+#[expect(clippy::disallowed_methods, reason = "this module implements the runtime that all other code uses")]
+pub async fn read_secret_file(path: std::path::PathBuf) -> std::io::Result<String> {
+    crate::blocking(move || std::fs::read_to_string(path)).await
+}
+
 /// Uses tokio's tasks, timers and blocking pool, and the operating system's randomness.
 pub(crate) struct RealRuntime;
 

@@ -102,3 +102,12 @@ impl<T: 'static> Future for JoinHandle<T> {
         Pin::new(&mut self.task).poll(cx).map_ok(downcast)
     }
 }
+
+/// A task that is aborted when this handle is dropped.
+pub struct AbortOnDrop<T>(pub JoinHandle<T>);
+
+impl<T> Drop for AbortOnDrop<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}

@@ -10,17 +10,18 @@ mod listener;
 mod native;
 mod proxy_protocol;
 mod rejection;
-mod task;
 
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use restante_broker::{Broker, Port, Supervisor};
 use restante_runtime as runtime;
-use restante_runtime::{BoxFuture, Host, Listener, watch};
+use restante_runtime::{BoxFuture, Host, Listener, Network, watch};
 
 use crate::listener::accept;
-use crate::task::AbortOnDrop;
+use crate::native::local::local_network;
+use restante_runtime::AbortOnDrop;
 
 pub use crate::rejection::HEALTH_CHECK_AGENT;
 pub use restante_broker::{ServerError, Settings};
@@ -59,6 +60,8 @@ pub struct Server {
     broker: Broker,
     supervisor: Supervisor,
     ports: Vec<(Port, Box<dyn Listener>)>,
+    /// For the connections of bridges. It has none of the cluster's own certificates.
+    network: Arc<dyn Network>,
 }
 
 impl Server {
@@ -68,9 +71,10 @@ impl Server {
     /// The settings are invalid, the directory is unusable, or a port cannot be bound.
     pub fn bind(settings: Settings, host: Host) -> BoxFuture<'static, Result<Self, ServerError>> {
         Box::pin(async move {
+            let network = host.network.clone();
             let (broker, supervisor) = Broker::open(settings, host).await?;
             let ports = broker.listen().await?;
-            Ok(Self { broker, supervisor, ports })
+            Ok(Self { broker, supervisor, ports, network })
         })
     }
 
@@ -84,12 +88,13 @@ impl Server {
     /// # Errors
     /// [`ServerError`] says why the server stopped on its own.
     pub fn run(self, shutdown: BoxFuture<'static, ()>) -> BoxFuture<'static, Result<(), ServerError>> {
-        let Self { broker, supervisor, ports } = self;
+        let Self { broker, supervisor, ports, network } = self;
         Box::pin(async move {
             let (close, closed) = watch(false);
             let start = |(port, listener)| runtime::spawn(accept(broker.clone(), port, listener, closed.clone()));
             let accepting: Vec<_> = ports.into_iter().map(start).map(AbortOnDrop).collect();
             let _reloading = broker.settings().tls.clone().map(|tls| AbortOnDrop(runtime::spawn(tls.watch_files())));
+            let _bridges = AbortOnDrop(runtime::spawn(restante_bridge::run(broker.clone(), network, local_network)));
             let stopped = supervisor.run(shutdown, drain_connections(&broker)).await;
             drop(accepting);
             let _ = close.send(true);

@@ -5,6 +5,7 @@
 //! Every operation of either passes the [`gate`].
 
 pub(crate) mod bound;
+pub(crate) mod bridges;
 pub(crate) mod broker;
 pub(crate) mod decision;
 pub(crate) mod gate;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use restante_calendar::Calendar;
 use restante_proto::messaging::retention::Start;
 use restante_proto::messaging::sharing::Address;
+use restante_proto::monitoring::explanation::WhySubject;
 use restante_proto::monitoring::overview::Details;
 use restante_proto::request::command::Command;
 use restante_proto::request::operation::{Operation, Outcome};
@@ -24,10 +25,12 @@ use crate::api::management::overview::overview;
 use crate::api::receiving::inbox::PeekOptions;
 use crate::api::security::access::Request;
 use crate::api::session::RequestSession;
+use crate::config::remote::Remote;
 use crate::delivery::contents::{into_contents, split_run};
 use crate::delivery::expiry::set_ttls;
 use crate::delivery::failure::{MessageList, ReadFailure};
 use crate::metrics::limits::Limit;
+use crate::monitoring::bridges;
 use crate::monitoring::explanation::{Commands, put_into_words};
 use crate::monitoring::history::read_history;
 use crate::monitoring::scan::{ScanError, Scanner};
@@ -200,6 +203,11 @@ impl RequestSession {
         {
             self.node.replica.check_feature_level(FeatureLevel::V0_3).map_err(RequestError::Rejected)?;
         }
+        if query == Query::Remotes {
+            let mut remotes = Vec::from_iter(self.caller.remotes().map(Remote::info));
+            remotes.sort_by(|a, b| a.name.cmp(&b.name));
+            return Ok(QueryResult { answer: Answer::Remotes(remotes), runs: Vec::new(), permit: None });
+        }
         self.wait_for_unfinished_work().await?;
         if let Query::Job { queue, id, .. } = &query {
             self.wait_for_end(&query, (queue, *id), deadline).await?;
@@ -336,6 +344,13 @@ impl RequestSession {
         let mut scanner = Scanner::new(&self.node.replica, grants);
         if let Query::Overview(query) = query {
             return Ok((Answer::Overview(overview(&mut scanner, grants, query, now).await?), Vec::new()));
+        }
+        if let Query::Why(WhySubject::Bridge(name)) = query
+            && let (Answer::Bridge(bridge), _) =
+                scanner.run(Scan::query(grants, &Query::Bridge(name.clone()), now, 0)).await?
+            && let Some(namespace) = self.state().namespace(grants.namespace()).map(|(name, _)| name.clone())
+        {
+            return Ok((Answer::Why(bridges::explain(&bridge, Commands { namespace: &namespace })), Vec::new()));
         }
         let (mut answer, runs) = scanner.run(Scan::query(grants, query, now, max_bytes)).await?;
         add_next_occurrences(&mut scanner, &mut answer).await?;

@@ -72,7 +72,7 @@ fn validate_target(to: &Target<'_>) -> Result<(), ErrorCode> {
             validate_name(&job.queue)?;
             job.depends_on().iter().chain(&job.awaited_by).try_for_each(|other| validate_name(&other.queue))
         }
-        Target::Broadcast | Target::AckAndSend(_) => Ok(()),
+        Target::Broadcast | Target::AckAndSend(_) | Target::Position(_) => Ok(()),
     }
 }
 

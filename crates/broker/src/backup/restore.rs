@@ -61,6 +61,8 @@ pub struct NewCluster {
     pub is_paused: bool,
     /// What happens as soon as it runs without a pause.
     pub overdue: Overdue,
+    /// The number of its bridges. All of them start paused.
+    pub paused_bridges: u64,
 }
 
 /// Restores a backup into an empty data directory. The file is fully verified before anything is written, and is never
@@ -109,12 +111,13 @@ pub(super) fn finish(
     let state = load(&checkpoint).map_err(disk_error)?;
     let is_paused = state.paused_at().is_some();
     let overdue = state.overdue(Timestamp(restored_unix_ms)).map_err(disk_error)?;
+    let paused_bridges = state.bridge_count();
     drop(state);
     checkpoint.close()?;
     let backup = if is_paused { !digest } else { digest };
     let info = RestoreInfo { backup, from: header.cluster, applied, restored_unix_ms, revokes_credentials };
     guard.finish(info, header.is_secured).map_err(disk_error)?;
-    Ok(NewCluster { applied, is_secured: header.is_secured, is_paused, overdue })
+    Ok(NewCluster { applied, is_secured: header.is_secured, is_paused, overdue, paused_bridges })
 }
 
 /// The meta value of a checkpoint at the log index `applied` that belongs to no cluster.

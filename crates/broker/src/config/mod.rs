@@ -8,5 +8,6 @@ pub(crate) mod listener;
 pub(crate) mod mqtt;
 pub(crate) mod object_store;
 pub(crate) mod proxy;
+pub(crate) mod remote;
 pub(crate) mod security;
 pub(crate) mod settings;

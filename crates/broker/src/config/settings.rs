@@ -16,6 +16,7 @@ use crate::config::listener::ListenerSettings;
 use crate::config::mqtt::MqttSettings;
 use crate::config::object_store::ObjectStoreSettings;
 use crate::config::proxy::{AllowLists, BasePath, TrustedProxies};
+use crate::config::remote::Remote;
 use crate::config::security::PeerPort;
 
 /// Lower bound on the timeout for a peer connection and handshake.
@@ -66,6 +67,8 @@ pub struct Settings {
     pub trusted_proxies: TrustedProxies,
     /// The settings for MQTT clients.
     pub mqtt: MqttSettings,
+    /// The other clusters and brokers that bridges may dial. Every server needs them, because the leader runs the bridges.
+    pub remotes: Vec<Remote>,
     /// A separate port for other servers. The listen address then refuses them.
     pub peer_port: Option<PeerPort>,
     /// Whether anyone may use the peer protocol if `tls` has no certificate for it. Otherwise no one may.
@@ -234,6 +237,7 @@ impl Settings {
             base_path: BasePath::default(),
             trusted_proxies: TrustedProxies::default(),
             mqtt: MqttSettings::default(),
+            remotes: Vec::new(),
             peer_port: None,
             accepts_plain_peers: true,
             auth: None,

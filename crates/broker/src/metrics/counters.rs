@@ -167,6 +167,7 @@ fn count_limit_hit(metrics: &Metrics, reason: &SendRejection) {
         | SendRejection::NoSubscribers
         | SendRejection::Recipients(_)
         | SendRejection::KeyReused
+        | SendRejection::PositionMismatch
         | SendRejection::Relation { .. }
         | SendRejection::DeliveryEnded(_) => {}
     }

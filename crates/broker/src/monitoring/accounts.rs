@@ -4,6 +4,7 @@
 //! number of accounts, so polling takes a bounded share of a server's time, and a small cluster is always current.
 
 use crate::metrics::skips::SkippedTarget;
+use restante_proto::bridge::BridgeInfo;
 use restante_proto::routing::is_reply_queue;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use restante_runtime::Instant;
 use restante_state::{Principal, Scan, Standstill};
 
 use crate::metrics::limits::Limit;
+use crate::monitoring::bridges;
 use crate::monitoring::health::{problem, shell_word};
 use crate::monitoring::scan::Scanner;
 use crate::monitoring::view::name_worst_warning;
@@ -307,7 +309,7 @@ impl Findings {
         }
     }
 
-    /// Adds the schedules that have stopped, and the work that stands still.
+    /// Adds the schedules that have stopped, the work that stands still, and the problems of bridges.
     async fn add_stopped_jobs(&mut self, scanner: &mut Scanner<'_>, grants: &Grants, name: &Name) {
         let namespace = Holder::Namespace { namespace: name, storage_quota: None };
         let mut examined = 0;
@@ -325,6 +327,12 @@ impl Findings {
         };
         let now = scanner.replica.estimated_time();
         examined += scanner.run(Scan::standstills(grants, now, add_standstill)).await.unwrap_or(0) as usize;
+        let utc = scanner.replica.clock.utc();
+        let add_bridge = |bridge: BridgeInfo| {
+            examined += 1;
+            bridges::problems(&bridge, name, utc).into_iter().for_each(|problem| self.add(namespace, || problem));
+        };
+        let _ = bridges::visit_bridges(scanner, grants, add_bridge).await;
         self.accounts += examined / OBJECTS_PER_ACCOUNT;
     }
 

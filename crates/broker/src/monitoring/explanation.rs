@@ -29,6 +29,20 @@ pub(crate) fn manual(text: impl Into<String>) -> Advice {
     Advice { text: text.into(), command: None }
 }
 
+/// Joins advice into the action of a problem.
+pub(crate) fn into_sentences(advice: impl IntoIterator<Item = Advice>) -> String {
+    let sentences = advice.into_iter().map(|Advice { text, command }| match command {
+        Some(command) => format!("{text}: `{command}`."),
+        None => format!("{text}."),
+    });
+    Vec::from_iter(sentences).join(" ")
+}
+
+/// Such as `1 message` or `2 messages`.
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// A duration in its largest fitting unit, such as `85 s` or `12 min`.
 pub(crate) fn duration(millis: u64) -> String {
     match millis / 1000 {
@@ -133,6 +147,7 @@ fn describe(step: &Step) -> String {
     };
     match step.cause {
         Cause::NoConsumer => of_queue("no consumer is connected"),
+        Cause::Bridge => of_queue("only bridges take the queue's messages, and none has room or is connected"),
         Cause::AllBusy => of_queue("all consumers are busy"),
         Cause::ClusterPaused => of_queue("the cluster is paused since its restore"),
         Cause::QueuePaused => of_queue(&format!("the queue is paused{until}")),
@@ -200,6 +215,7 @@ pub(crate) fn advice_for(step: &Step, commands: Commands<'_>) -> Vec<Advice> {
             "Start more workers, or raise their concurrency. See what they hold",
             format!("worker list --queue {queue}"),
         ))],
+        Cause::Bridge => vec![Some(commands.advise("See why the bridges wait", "bridge list"))],
         Cause::ClusterPaused => vec![Some(resume_cluster())],
         Cause::QueuePaused => vec![Some(commands.advise("Resume the queue", format!("queue resume {queue}")))],
         Cause::JobsPaused => Vec::from_iter(step.pauses.iter().map(|pause| {

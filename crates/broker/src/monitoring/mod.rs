@@ -1,6 +1,7 @@
 //! What a server reports about itself and its cluster.
 
 pub(crate) mod accounts;
+pub(crate) mod bridges;
 pub(crate) mod certificates;
 mod exchanges;
 pub(crate) mod explanation;

@@ -14,6 +14,7 @@ use restante_proto::{Id, Name};
 use restante_state::{Scan, ScheduleStop, StateMachine, Summary};
 
 use crate::metrics::page::{Labels, MetricsPage, each, each_by};
+use crate::monitoring::bridges::put_bridges;
 use crate::monitoring::exchanges::put_exchanges;
 use crate::monitoring::scan::{ScanError, Scanner, Smallest};
 use crate::monitoring::schedules::is_reported;
@@ -173,6 +174,7 @@ pub(crate) async fn put_resources(
         schedules += replica.store.state_machine.lock().schedule_count(grants.namespace());
     }
     let omitted_exchanges = put_exchanges(page, scanner, &scopes).await?;
+    let omitted_bridges = put_bridges(page, scanner, &scopes).await?;
     let totals = [("queue", queues.total), ("topic", topics.total), ("cursor", cursors.total)];
     let omitted = totals.map(|(kind, total)| (kind, total.saturating_sub(METRIC_LABELS_MAX)));
     page.gauge("topics", "Topics.", None, topics.total as u64);
@@ -196,9 +198,13 @@ pub(crate) async fn put_resources(
 
     let queues = queues.chosen(&scopes, "queue");
     let omitted_tasks = tasks.saturating_sub(describe_tasks(scanner, &queues, &scopes).await.put(page));
-    let omitted = omitted.into_iter().chain([("task", omitted_tasks), ("exchange", omitted_exchanges)]);
+    let omitted = omitted.into_iter().chain([
+        ("task", omitted_tasks),
+        ("exchange", omitted_exchanges),
+        ("bridge", omitted_bridges),
+    ]);
     let omitted = Vec::from_iter(omitted.map(|(kind, count)| (vec![("kind", kind.to_owned())], count as u64)));
-    let help = "Queues, topics, cursors, tasks and exchanges that have no series of their own.";
+    let help = "Queues, topics, cursors, tasks, exchanges and bridges that have no series of their own.";
     page.gauges("series_omitted", help, None, omitted);
     let help = "Delayed jobs of a queue that wait for other jobs.";
     page.gauges("queue_waiting_jobs", help, None, each(&queues, |queue| queue.waiting));

@@ -6,7 +6,9 @@ use restante_proto::monitoring::explanation::{Advice, Cause, Step};
 use restante_proto::queue::controls::QueueProblem;
 use restante_state::{Standstill, StandstillPlace};
 
-use crate::monitoring::explanation::{Commands, advice_for, duration, job_name, manual, worker_name};
+use crate::monitoring::explanation::{
+    Commands, advice_for, counted, duration, into_sentences, job_name, manual, worker_name,
+};
 use crate::monitoring::health::shell_word;
 
 /// The severity of a standstill.
@@ -59,17 +61,9 @@ pub(super) fn describe(mut standstill: Standstill, namespace: &Name) -> Problem 
     };
     let repeats_mute =
         |it: &Advice| standstill.is_muted && it.command.as_ref().is_some_and(|it| it.contains("queue mute "));
-    let sentences = advice.into_iter().filter(|it| !repeats_mute(it)).map(|Advice { text, command }| match command {
-        Some(command) => format!("{text}: `{command}`."),
-        None => format!("{text}."),
-    });
-    let problem = Problem::new(severity(&standstill), code, message, Vec::from_iter(sentences).join(" "));
+    let action = into_sentences(advice.into_iter().filter(|it| !repeats_mute(it)));
+    let problem = Problem::new(severity(&standstill), code, message, action);
     Problem { queue, muted: standstill.is_muted, ..problem }
-}
-
-/// Such as `1 message` or `2 messages`.
-fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 fn describe_queue(standstill: &Standstill, name: &Name, commands: Commands<'_>) -> (String, Vec<Advice>) {

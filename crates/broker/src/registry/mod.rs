@@ -104,6 +104,10 @@ pub(crate) struct SessionRegistry {
     pub trim_unfinished: Notify,
     /// The state's access revision after the last applied entry or snapshot.
     access_revision: AtomicU64,
+    /// The state's last known revision of its bridges.
+    bridge_revision: AtomicU64,
+    /// Notified when the bridges to run may have changed.
+    pub bridges_changed: Notify,
     /// Notified when [`Self::access_revision`] changes.
     pub access_changed: Notify,
 }
@@ -210,6 +214,8 @@ impl SessionRegistry {
             stopped_serving: Notify::new(),
             trim_unfinished: Notify::new(),
             access_revision: AtomicU64::new(0),
+            bridge_revision: AtomicU64::new(0),
+            bridges_changed: Notify::new(),
             access_changed: Notify::new(),
         }
     }
@@ -222,6 +228,13 @@ impl SessionRegistry {
     /// no lock.
     pub fn access_revision(&self) -> u64 {
         self.access_revision.load(Ordering::Acquire)
+    }
+
+    /// Notifies [`Self::bridges_changed`] if `revision` is new.
+    pub fn set_bridge_revision(&self, revision: u64) {
+        if self.bridge_revision.swap(revision, Ordering::AcqRel) != revision {
+            self.bridges_changed.notify_waiters();
+        }
     }
 
     /// Records the access revision of the state, whose lock the caller holds.

@@ -106,6 +106,7 @@ impl crate::raft::ApplyListener for EffectRouter {
         let forward = registry.batcher.can_forward() || registry.batcher.oldest_forwarded().is_some();
         drop(registry);
         self.registry.set_access_revision(state.access_revision());
+        self.registry.set_bridge_revision(state.bridge_revision());
         if presence {
             self.registry.presence.notify_waiters();
         }
@@ -133,6 +134,9 @@ impl crate::raft::ApplyListener for EffectRouter {
         registry.journal.installed(last.map_or(0, |id| id.index));
         drop(registry);
         self.registry.set_access_revision(state.access_revision());
+        // The revisions of two states cannot be compared.
+        self.registry.set_bridge_revision(state.bridge_revision());
+        self.registry.bridges_changed.notify_waiters();
         self.registry.presence.notify_waiters();
         self.registry.forward.notify_one();
         self.registry.applied.notify_waiters();

@@ -55,6 +55,9 @@ pub(super) fn check_results(results: impl IntoIterator<Item = Outgoing>) -> Resu
         if message.options().idempotency_key.is_some() {
             return Err(Error::InvalidOptions("a result of an ack-and-send cannot have an idempotency key"));
         }
+        if message.options().last_value.is_some() {
+            return Err(Error::InvalidOptions("a result of an ack-and-send cannot change a last value"));
+        }
         if message.relations.is_some() {
             return Err(Error::InvalidOptions("a result of an ack-and-send cannot be unique, wait or be awaited"));
         }

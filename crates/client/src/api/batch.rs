@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use super::client::unexpected;
-use super::producer::{Producer, check_recipients};
+use super::producer::{Producer, check_last_value, check_recipients};
 use super::relations::with_relations;
 use crate::connection::send_waiter::SendWaiter;
 use crate::connection::shared::ResponseFuture;
@@ -65,6 +65,7 @@ impl Producer {
         let to = to.into();
         check_recipients(&to)?;
         let messages: Vec<Message> = messages.into_iter().map(Into::into).collect();
+        messages.iter().try_for_each(|message| check_last_value(&to, message))?;
         messages.iter().try_for_each(Message::check)?;
         let mut groups = Vec::new();
         for group in messages.chunk_by(Message::has_same_relations) {

@@ -53,7 +53,7 @@ impl Client {
         }
     }
 
-    async fn explain(&self, subject: WhySubject) -> Result<Explanation, Error> {
+    pub(super) async fn explain(&self, subject: WhySubject) -> Result<Explanation, Error> {
         match self.query(Query::Why(subject)).await? {
             Answer::Why(explanation) => Ok(explanation),
             other => Err(mismatch(&other)),
@@ -170,7 +170,9 @@ impl JobHandle {
                 page => page?,
             };
             next = page.items.last().filter(|_| page.more).and_then(|last| last.position.checked_add(1));
-            let has_failed = |state| matches!(state, JobState::Cancelled | JobState::DeadLettered | JobState::Expired);
+            let has_failed = |state| {
+                matches!(state, JobState::Cancelled | JobState::DeadLettered | JobState::Expired | JobState::Forwarded)
+            };
             if let Some(failed) = page.items.into_iter().find(|dependency| has_failed(dependency.state)) {
                 return Ok(Some(RetryObstacle::Dependency(failed.queue.map(|queue| JobRef { queue, id: failed.id }))));
             }

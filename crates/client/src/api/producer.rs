@@ -17,7 +17,7 @@ use crate::session::{DestinationKind, Response, SendAttempt, Token};
 use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::messaging::sharing::SendOptions;
 use restante_proto::messaging::sharing::{DeliveryOutcome, Recipients};
-use restante_proto::{Name, NameKind, Sequence};
+use restante_proto::{ErrorCode, Name, NameKind, Sequence};
 use restante_runtime as runtime;
 use restante_runtime::Event;
 
@@ -119,6 +119,11 @@ impl Producer {
     /// The sender's name.
     pub fn name(&self) -> &Name {
         &self.name
+    }
+
+    /// Why the server has last put off a send, such as a full disk. The client retries by itself, and the next publish ack clears this.
+    pub fn last_error(&self) -> Option<ErrorCode> {
+        self.client.handle.0.with(|state, _| state.session.producer_error(self.key))
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {
@@ -268,6 +273,10 @@ impl Producer {
         if receipt && message.options().idempotency_key.is_some() {
             return Err(Error::InvalidOptions("a message with an idempotency key cannot have a delivery receipt"));
         }
+        if receipt && message.options().last_value.is_some() {
+            return Err(Error::InvalidOptions("a message that changes a last value cannot have a delivery receipt"));
+        }
+        check_last_value(to, message)?;
         let to = &*with_relations(to, message)?;
         if let Recipients::Job(_) | Recipients::Exchange(_) = to {
             self.client.check_target(to, &[SendOptions { receipt, ..message.options() }]).await?;
@@ -324,6 +333,13 @@ pub(super) fn check_recipients(to: &Recipients) -> Result<(), Error> {
         Recipients::Exchange(exchange) if !exchange.is_empty() => Ok(Name::check(exchange)?),
         Recipients::AckAndSend(_) => Err(Error::InvalidOptions("use `ack_and_send` to ack and send atomically")),
         _ => Ok(()),
+    }
+}
+
+pub(super) fn check_last_value(to: &Recipients, message: &Message) -> Result<(), Error> {
+    match message.options().last_value.is_some() && !matches!(to, Recipients::Topic(_)) {
+        true => Err(Error::InvalidOptions("only a publish to a topic can change a last value")),
+        false => Ok(()),
     }
 }
 

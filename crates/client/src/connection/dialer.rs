@@ -74,7 +74,7 @@ impl Dialer {
 }
 
 /// Whether a `host:port` is on this machine. Host names other than `localhost` do not count, since DNS can change them.
-fn is_loopback(address: &str) -> bool {
+pub fn is_loopback(address: &str) -> bool {
     match address.parse::<SocketAddr>() {
         Ok(address) => address.ip().to_canonical().is_loopback(),
         Err(_) => address.rsplit_once(':').is_some_and(|(host, _)| host.eq_ignore_ascii_case("localhost")),

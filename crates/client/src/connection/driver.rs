@@ -89,7 +89,8 @@ pub(crate) async fn drive(shared: Arc<Shared>, dialer: Dialer, server: WatchSend
         observations: Vec::new(),
         server,
     };
-    let mut sleep = std::pin::pin!(runtime::sleep_until(runtime::now()));
+    let mut deadline = runtime::now();
+    let mut sleep = std::pin::pin!(runtime::sleep_until(deadline));
     loop {
         if !driver.run_actions() {
             return driver.shut_down().await;
@@ -98,8 +99,10 @@ pub(crate) async fn drive(shared: Arc<Shared>, dialer: Dialer, server: WatchSend
         if let Some(next) = next {
             let next = driver.shared.instant(next);
             // Only move the timer earlier: a spurious tick is cheaper than resetting the timer for every frame.
-            if sleep.is_elapsed() || next < sleep.deadline() {
-                sleep.as_mut().reset(next);
+            if sleep.is_elapsed() || next < deadline {
+                // `Sleep::reset` would take the deadline on tokio's clock, which need not be the host's.
+                deadline = next;
+                sleep.set(runtime::sleep_until(deadline));
             }
         }
         let wakeup = driver.wait(sleep.as_mut(), next.is_some()).await;

@@ -452,7 +452,7 @@ impl ClientSession {
             (None, _) => self.link.cluster.on_leaderless_welcome(),
         }
         self.outputs.extend(self.link.background.take_all().map(Output::Cancel));
-        self.link.servers.learn(&server, servers);
+        self.link.servers.learn(&server, if self.settings.discovers_servers { servers } else { &[] });
         self.link.login.on_welcome();
         if let Some(preferred) = self.settings.preferred_server.clone().filter(|_| !self.link.preferred_chosen) {
             if preferred != server && self.link.servers.redial_for(&preferred, now, self.settings.connect_timeout) {

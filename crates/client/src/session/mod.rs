@@ -317,7 +317,7 @@ impl ClientSession {
             }
             Reply::Servers { servers } => {
                 let current = self.link.server_name().clone();
-                self.link.servers.learn(&current, &servers);
+                self.link.servers.learn(&current, if self.settings.discovers_servers { &servers } else { &[] });
             }
             // This client keeps its own state, so it opens no session in the cluster.
             Reply::SessionUpdated { .. } => {}

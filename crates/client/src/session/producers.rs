@@ -106,6 +106,11 @@ impl ClientSession {
         self.request(now, RequestKind::OpenProducer { producer }, token);
     }
 
+    /// The server's most recent error for a producer, unless a publish ack has followed.
+    pub fn producer_error(&self, key: usize) -> Option<ErrorCode> {
+        self.producers.all.get(key)?.last_error.clone()
+    }
+
     /// Closes a producer after its queued sends complete. `token` is `None` if the handle was dropped.
     pub fn close_producer(&mut self, now: Duration, key: usize, token: Option<Token>) {
         match self.producers.all.get_mut(key) {

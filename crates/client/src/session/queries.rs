@@ -94,5 +94,8 @@ fn answers(answer: &Answer, query: &Query) -> bool {
         Query::Routing(_) => matches!(answer, Answer::Routing(_)),
         Query::Why(_) => matches!(answer, Answer::Why(_)),
         Query::Workers { .. } => matches!(answer, Answer::Workers { .. }),
+        Query::Bridges { .. } => matches!(answer, Answer::Bridges(_)),
+        Query::Bridge(_) => matches!(answer, Answer::Bridge(_)),
+        Query::Remotes => matches!(answer, Answer::Remotes(_)),
     }
 }

@@ -10,7 +10,7 @@ use restante_runtime::Probe;
 use tokio::sync::mpsc;
 
 use crate::native::rejection::rejection;
-use crate::task::AbortOnDrop;
+use restante_runtime::AbortOnDrop;
 
 /// Queued backup requests per connection. A well-behaved client has only one outstanding.
 const REQUEST_QUEUE_CAPACITY: usize = 4;

@@ -51,6 +51,27 @@ pub(crate) async fn serve_client(
         Err(error) => return writer.put(REPLY_KIND, &Reply::Redirect { reason: error_code(error) }).await,
     };
     tracing::debug!(agent, "client connected");
+    serve_caller(&caller, reader, writer, (versions, cluster)).await
+}
+
+/// Like [`serve_client`], for a client in this process that acts as `caller`. The credentials in its hello are ignored.
+pub(crate) async fn serve_local_client(
+    caller: &Caller,
+    mut reader: FrameReader,
+    mut writer: FrameWriter,
+) -> io::Result<()> {
+    let Some(Ok(Hello { versions, cluster, .. })) = read_hello(&mut reader).await? else { return Ok(()) };
+    writer.reader = proto::Release::of_client_protocol(versions);
+    serve_caller(caller, reader, writer, (versions, cluster)).await
+}
+
+/// Serves a client that is admitted, given the versions and the cluster in its hello.
+async fn serve_caller(
+    caller: &Caller,
+    reader: FrameReader,
+    mut writer: FrameWriter,
+    (versions, cluster): (VersionRange, Option<proto::ClusterId>),
+) -> io::Result<()> {
     let pipeline = match caller.open_pipeline(cluster) {
         Ok(pipeline) => pipeline,
         Err(
@@ -58,16 +79,16 @@ pub(crate) async fn serve_client(
             | ErrorCode::Unauthenticated(_)
             | ErrorCode::PermissionsChanged),
         ) => return reject(&mut writer, error_code).await,
-        Err(reason) => return Box::pin(serve_status_only(&caller, reader, writer, versions, reason)).await,
+        Err(reason) => return Box::pin(serve_status_only(caller, reader, writer, versions, reason)).await,
     };
     // An older client does not ask for a flush when it waits for the ack of a job.
     pipeline.set_lingers_acks(writer.reader >= proto::Release::V0_4);
     let ended = tokio::select! {
         biased;
         ended = write_events(&pipeline, writer, versions) => ended,
-        ended = read_frames(&caller, &pipeline, reader) => ended.inspect(|()| pipeline.closed_by_client()),
+        ended = read_frames(caller, &pipeline, reader) => ended.inspect(|()| pipeline.closed_by_client()),
         // A revoked pipeline closes itself, but the writer would wait for a client that does not read.
-        () = overdue(&caller) => Ok(()),
+        () = overdue(caller) => Ok(()),
     };
     if ended.as_ref().is_err_and(is_closed_by_peer) {
         pipeline.closed_by_client();

@@ -3,6 +3,7 @@
 mod backup;
 pub(crate) mod handshake;
 mod input;
+pub(crate) mod local;
 mod reader;
 mod rejection;
 mod requests;

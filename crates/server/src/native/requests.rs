@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::native::backup::{BackupRequest, BackupWorker};
 use crate::native::rejection::rejection;
-use crate::task::AbortOnDrop;
+use restante_runtime::AbortOnDrop;
 
 /// Maximum concurrent presence polls and views of the cluster per session.
 const POLLS_PER_SESSION: usize = 16;

@@ -154,6 +154,7 @@ impl RequestSession {
                     _ => NetEffect::Stores,
                 }
             }
+            Command::SendWithOptions { to: Target::Position(_), .. } => NetEffect::Neutral,
             Command::SendWithOptions { to: Target::Topic(topic), options, .. }
                 if options.last_value == Some(LastValue::Clear) && bytes <= CLEAR_BYTES_MAX =>
             {

@@ -4,12 +4,14 @@
 //! operation until it has one in `Operation::authorize`.
 //! A [`Checker`] decides whether a caller has what a rule names.
 
+use restante_proto::bridge::{BridgeChange, end_name};
 use restante_proto::messaging::consumer::{Attach, ConsumerSource};
 use restante_proto::messaging::session::{SessionChange, Source, is_assigned_name, is_private_name, plain_filters};
 use restante_proto::messaging::sharing::{Delivered, Recipients, Target, WhenFull};
 use restante_proto::monitoring::explanation::WhySubject;
 use restante_proto::monitoring::history::Subject;
 use restante_proto::request::command::Command;
+use restante_proto::request::operation::Operation;
 use restante_proto::request::query::Query;
 use restante_proto::routing::headers::Envelope;
 use restante_proto::routing::{check_publish, is_reply_queue};
@@ -121,6 +123,12 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
             operation.authorize(checker)?;
             schedule.headers.iter().try_for_each(|(name, value)| checker.check_header(None, name, value))
         }
+        Command::Operate { operation: operation @ Operation::Bridge { change, .. }, .. }
+            if let BridgeChange::Put(bridge) = &**change =>
+        {
+            operation.authorize(checker)?;
+            checker.check_remote(bridge)
+        }
         Command::Operate { operation, .. } => operation.authorize(checker),
         Command::UpdateSession { change, .. } => check_session_change(checker, change),
         Command::Join { .. }
@@ -216,6 +224,8 @@ fn check_send(checker: &mut Checker<'_>, to: &Target<'_>, content: &[u8]) -> Res
             others.try_for_each(|other| checker.require(Need::Jobs(&other.queue)))?
         }
         Target::Topic(topic) => checker.require(Need::On(Action::Publish, Kind::Topic, topic))?,
+        // The position is that of the sender.
+        Target::Position(_) => {}
         Target::AckAndSend(operation) => {
             checker.require(match &operation.ack {
                 Delivered::Lease { consumer, .. } => Need::Consumer(*consumer),
@@ -250,8 +260,13 @@ fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode
         | Query::Releases { .. }
         | Query::JobQueues(_)
         | Query::Workers { .. }
+        | Query::Bridges { .. }
+        | Query::Remotes
         | Query::Overview(_) => return Ok(()),
         Query::Routing(query) => return query.authorize(checker),
+        Query::Bridge(name) | Query::Why(WhySubject::Bridge(name)) => {
+            return checker.require(Need::On(Action::Monitor, Kind::Client, &end_name(name)?));
+        }
         Query::Job { queue, .. } => Need::Jobs(queue),
         Query::Why(WhySubject::Queue(queue)) => Need::On(Action::Monitor, Kind::Queue, queue),
         Query::Why(WhySubject::Inbox(client)) => Need::On(Action::Monitor, Kind::Client, client),

@@ -7,13 +7,14 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use restante_proto::bridge::Bridge;
 use restante_proto::request::command::Command;
 use restante_proto::security::access::NamespaceQuotas;
-use restante_proto::security::auth::{AuthFailure, Credentials, DEFAULT_NAMESPACE, Login};
+use restante_proto::security::auth::{AuthFailure, Credentials, DEFAULT_NAMESPACE, Login, Proof};
 use restante_proto::security::permission::Grants;
 use restante_proto::{AccessKind, ErrorCode, ExceededQuota, Id, Name, NamespaceId, RequestId, Timestamp};
 use restante_runtime as runtime;
-use restante_state::{StateMachine, TokenUse};
+use restante_state::{ActiveBridge, StateMachine, TokenUse};
 
 use crate::api::broker::Broker;
 use crate::api::decision::{self, Ruling, applied_index};
@@ -22,6 +23,7 @@ use crate::api::security::access::Request;
 use crate::api::security::checker::Checker;
 use crate::auth::audit::{Audit, Who};
 use crate::auth::{Presented, catch_up, hash_token, renew_claims};
+use crate::config::remote::Remote;
 use crate::lifecycle::node::Node;
 use crate::metrics::limits::Limit;
 use crate::registry::author::Author;
@@ -116,26 +118,49 @@ impl Broker {
             }
         })?;
         report(login.as_ref(), current.standing.grants.namespace(), None);
-        let author = Author::new(current.standing.grants.actor());
         if login.is_some() {
-            self.holder().set_account(author.account());
+            self.holder().set_account(Author::new(current.standing.grants.actor()).account());
         }
         self.mark_authenticated(current.standing.grants.monitors_cluster()).map_err(RequestError::Unavailable)?;
         if let Some(node) = node.as_ref().filter(|_| login.as_ref().is_some_and(|login| login.subject.is_external())) {
             Box::pin(renew_claims(node, current.standing.grants.actor())).await;
         }
-        Ok(Caller(Arc::new(Inner {
+        Ok(self.caller(login, presented.token_use, current, who))
+    }
+
+    /// A caller that acts for the owner of `bridge`, with that user's current permissions. It needs no credential.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Unauthenticated`] if the owner is disabled or its JWT has expired, [`ErrorCode::NoSuchBridge`], or
+    /// [`ErrorCode::NoLeader`] if this server belongs to no cluster.
+    pub fn act_for_bridge(&self, bridge: &ActiveBridge) -> Result<Caller, ErrorCode> {
+        let node = self.0.process.node().ok_or(ErrorCode::NoLeader)?;
+        let state = node.replica.store.state_machine.lock();
+        let owner = state.bridge_owner(bridge.id).ok_or(ErrorCode::NoSuchBridge)?;
+        let namespace = state.namespace(owner.namespace).ok_or(ErrorCode::NoSuchBridge)?.0.clone();
+        drop(state);
+        let login = owner.subject.map(|subject| {
+            let expires_at = subject.claims().map(|claims| claims.expires_at);
+            // Like the login with a certificate, it lasts as long as its user.
+            Login { subject, proof: if expires_at.is_some() { Proof::Jwt } else { Proof::Certificate }, expires_at }
+        });
+        let (current, who) = enter(&node, login.as_ref(), Some(&namespace), &format!("bridge {}", bridge.name))?;
+        Ok(self.caller(login, TokenUse::Api, current, who))
+    }
+
+    fn caller(&self, login: Option<Login>, token_use: TokenUse, current: Current, who: Who) -> Caller {
+        Caller(Arc::new(Inner {
             broker: self.clone(),
             login: login.map(Box::new),
-            token_use: presented.token_use,
-            author,
+            token_use,
+            author: Author::new(current.standing.grants.actor()),
             who,
             session: OnceLock::new(),
             current: Mutex::new(current),
             checked: Mutex::default(),
             unanswered: Mutex::default(),
             is_revocation_audited: AtomicBool::new(false),
-        })))
+        }))
     }
 
     async fn log_in(
@@ -317,6 +342,33 @@ impl Caller {
             self.report(self.broker().0.process.node().as_deref(), || Ruling::TooManyConnections(limit));
             RequestError::Rejected(ErrorCode::QuotaExceeded(ExceededQuota::Connections(limit)))
         })
+    }
+
+    /// The remotes of this server that the caller may use.
+    pub(crate) fn remotes(&self) -> impl Iterator<Item = &Remote> {
+        let grants = self.grants();
+        let name =
+            |node: Arc<Node>| Some(node.replica.store.state_machine.lock().namespace(grants.namespace())?.0.clone());
+        let namespace = self.broker().0.process.node().and_then(name);
+        let remotes = self.broker().settings().remotes.iter();
+        remotes.filter(move |remote| remote.is_granted(&grants, namespace.as_deref().unwrap_or_default()))
+    }
+
+    /// The remote of a bridge that acts for the caller.
+    ///
+    /// # Errors
+    /// [`ErrorCode::InvalidSetting`] if this server has no such remote, does not grant it to the caller, or its protocol does not suit
+    /// the bridge. The first two are not told apart.
+    pub fn remote_of(&self, bridge: &Bridge) -> Result<&Remote, ErrorCode> {
+        let remote = self.remotes().find(|remote| remote.name == bridge.remote).ok_or_else(|| {
+            ErrorCode::InvalidSetting(format!(
+                "the server {} has no remote {} that the bridge's owner may use; `restante bridge remotes` lists them, and an operator \
+                 adds and grants one with `restante serve --remote` on every server",
+                self.broker().settings().name,
+                bridge.remote
+            ))
+        })?;
+        remote.check_bridge(bridge).map(|()| remote)
     }
 
     pub(crate) fn author(&self) -> &Author {

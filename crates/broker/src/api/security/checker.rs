@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use restante_proto::bridge::Bridge;
 use restante_proto::messaging::internal::{ANONYMOUS, is_reply_name, requester_of};
 use restante_proto::messaging::mqtt_topic::{address_of, is_reserved};
 use restante_proto::messaging::session::{is_assigned_name, is_private_to};
@@ -176,6 +177,11 @@ impl<'a> Checker<'a> {
             start += size as usize;
         }
         Ok(())
+    }
+
+    /// Checks that this server grants the remote of `bridge` to the caller.
+    pub fn check_remote(&self, bridge: &Bridge) -> Result<(), ErrorCode> {
+        self.caller.remote_of(bridge).map(drop)
     }
 
     pub fn grants(&self) -> &Grants {
