@@ -47,6 +47,7 @@ const CONSOLE_FILES: &[(&str, &str, &[u8])] = &[
     console!("pages/access.js", JAVASCRIPT),
     console!("pages/account.js", JAVASCRIPT),
     console!("pages/amqp.js", JAVASCRIPT),
+    console!("pages/bridges.js", JAVASCRIPT),
     console!("pages/clients.js", JAVASCRIPT),
     console!("pages/jobs.js", JAVASCRIPT),
     console!("pages/mqtt.js", JAVASCRIPT),

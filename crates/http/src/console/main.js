@@ -11,6 +11,7 @@ import { featureLevel, identity, isAdmin, logOut, session, watchIdentity } from 
 import { Access } from "./pages/access.js";
 import { Account, Login } from "./pages/account.js";
 import { Connections, Exchange, Exchanges } from "./pages/amqp.js";
+import { Bridge, Bridges } from "./pages/bridges.js";
 import { Client, Clients } from "./pages/clients.js";
 import { Job, Jobs } from "./pages/jobs.js";
 import { Mqtt } from "./pages/mqtt.js";
@@ -40,6 +41,7 @@ const SECTIONS = [
   { id: "exchanges", title: "AMQP", icon: "split", Page: Exchanges, Detail: Exchange },
   { id: "connections", under: "exchanges", Page: Connections },
   { id: "mqtt", title: "MQTT", icon: "send", Page: Mqtt },
+  { id: "bridges", title: "Bridges", icon: "arrow-left-right", Page: Bridges, Detail: Bridge },
   { id: "servers", title: "Servers", icon: "server", Page: Servers, isShown: () => identity().monitors_cluster },
   { id: "access", title: "Access", icon: "key-round", Page: Access, isShown: isAdmin },
   { id: "usage", title: "Usage", icon: "database", Page: Usage },

@@ -28,9 +28,10 @@ pub mod json {
     pub(crate) use super::model::routing::{parse_arguments, show_arguments};
     pub use super::model::usage::{Account, DeletedObjects, NamespaceStatus, StoredObject};
     pub use super::model::{
-        AmqpConnection, AmqpConnections, AmqpQueue, Binding, Bindings, Change, ChangedJobs, Client, Clients,
-        CreateTopicResponse, Cursor, Cursors, DelayedMessage, DeliveryOutcome, Dependencies, Dependency, Exchange,
-        Exchanges, Job, JobCounts, Jobs, Message, PublishAck, QueueConsumers, QueuedMessage, Queues, Readied, Redriven,
-        Releases, Removed, Schedule, ScheduleRun, Schedules, SubscriptionPage, Tasks, Topic, Topics, Workers,
+        AmqpConnection, AmqpConnections, AmqpQueue, Binding, Bindings, Bridge, Bridges, Change, ChangedJobs, Client,
+        Clients, CreateTopicResponse, Cursor, Cursors, DelayedMessage, DeliveryOutcome, Dependencies, Dependency,
+        Exchange, Exchanges, Job, JobCounts, Jobs, Message, PublishAck, QueueConsumers, QueuedMessage, Queues, Readied,
+        Redriven, Releases, Remotes, Removed, Schedule, ScheduleRun, Schedules, SubscriptionPage, Tasks, Topic, Topics,
+        Workers,
     };
 }

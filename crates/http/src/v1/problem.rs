@@ -295,6 +295,7 @@ impl From<ErrorCode> for Problem {
             | ErrorCode::NoSuchJob { .. }
             | ErrorCode::NoSuchSchedule { .. }
             | ErrorCode::NoSuchRelease
+            | ErrorCode::NoSuchBridge
             | ErrorCode::NoSuchKey
             | ErrorCode::NotRetained => StatusCode::NOT_FOUND,
             ErrorCode::RegistrationEnded
@@ -346,6 +347,7 @@ impl From<ErrorCode> for Problem {
         let detail = match &error_code {
             ErrorCode::NoSuchQueue => NO_SUCH_QUEUE.to_owned(),
             ErrorCode::NoSuchRelease => "the release does not exist; list them with GET /v1/releases".to_owned(),
+            ErrorCode::NoSuchBridge => "the bridge does not exist; list them with GET /v1/bridges".to_owned(),
             ErrorCode::NoSuchSchedule { name } => {
                 format!("the schedule {name} does not exist; list them with GET /v1/schedules")
             }

@@ -62,7 +62,11 @@ impl Reply {
     }
 
     pub fn no_content() -> Self {
-        Self { status: StatusCode::NO_CONTENT, headers: HeaderMap::new(), body: ResponseBody::complete(Bytes::new()) }
+        Self::empty(StatusCode::NO_CONTENT)
+    }
+
+    pub fn empty(status: StatusCode) -> Self {
+        Self { status, headers: HeaderMap::new(), body: ResponseBody::complete(Bytes::new()) }
     }
 
     /// A streamed body. An error from `chunks` aborts the connection, so that the client notices the truncation.

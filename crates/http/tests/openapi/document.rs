@@ -7,9 +7,9 @@ use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
 use utoipa::openapi::{RefOr, Schema};
 
 use super::{
-    access, admin, clients, controls, cursors, delayed, deliveries, events, frames, inbox, inbox_socket, job_recovery,
-    job_search, jobs, leases, messages, mqtt, overview, presence, queue_socket, queues, releases, replay, requests,
-    retention, routing, schedules, topics, usage, why, workers,
+    access, admin, bridges, clients, controls, cursors, delayed, deliveries, events, frames, inbox, inbox_socket,
+    job_recovery, job_search, jobs, leases, messages, mqtt, overview, presence, queue_socket, queues, releases, replay,
+    requests, retention, routing, schedules, topics, usage, why, workers,
 };
 use crate::v1::model;
 
@@ -84,6 +84,8 @@ use crate::v1::model;
         releases::activate, releases::delete,
         schedules::list, schedules::put, schedules::get, schedules::pause, schedules::resume, schedules::run,
         schedules::delete,
+        bridges::list, bridges::put, bridges::get, bridges::pause, bridges::resume, bridges::delete, bridges::remotes,
+        why::bridge,
         topics::list,
         topics::create,
         topics::get,
@@ -143,6 +145,7 @@ use crate::v1::model;
         (name = "releases", description = "The releases of applications, which declare queue settings and schedules."),
         (name = "topics", description = "Topics and subscriptions."),
         (name = "replay", description = "Retained topics and their cursors."),
+        (name = "bridges", description = "Carrying messages to or from another cluster or an MQTT broker."),
         (name = "amqp", description = "The exchanges, bindings, declared queues and connections of AMQP clients."),
         (name = "mqtt", description = "The sessions and retained messages of MQTT clients."),
         (name = "clients", description = "Registration and presence."),
@@ -195,7 +198,7 @@ fn remove_null_body(operation: &mut Operation) {
 }
 
 /// Values for path parameters, which fit the examples of the request bodies. The API browser fills them in.
-const PATH_EXAMPLES: [(&str, &str); 10] = [
+const PATH_EXAMPLES: [(&str, &str); 11] = [
     ("name", "alice"),
     ("queue", "jobs"),
     ("exchange", "orders"),
@@ -203,6 +206,7 @@ const PATH_EXAMPLES: [(&str, &str); 10] = [
     ("filter", "orders.*"),
     ("cursor", "billing"),
     ("schedule", "nightly"),
+    ("bridge", "up"),
     ("user", "alice"),
     ("role", "worker"),
     ("namespace", "shop"),
@@ -286,7 +290,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 188, "the number of documented operations changed");
+        assert_eq!(operations, 196, "the number of documented operations changed");
     }
 
     #[test]
@@ -346,6 +350,7 @@ mod tests {
             ("ScheduleRequest/properties/cron/maxLength", json!(limits::CRON_BYTES_MAX)),
             ("ScheduleRequest/properties/every_ms/minimum", json!(limits::SCHEDULE_INTERVAL_MS_MIN)),
             ("ScheduleRequest/properties/every_ms/maximum", json!(limits::SCHEDULE_INTERVAL_MS_MAX)),
+            ("BridgeFrom/properties/topics/maxItems", json!(limits::BRIDGE_FILTERS_MAX)),
             ("CommitRequest/properties/send/maxItems", json!(limits::RESULTS_MAX)),
             ("AckLeasesRequest/properties/leases/maxItems", json!(limits::HTTP_BATCH_MAX)),
             ("Batch/properties/messages/maxItems", json!(limits::HTTP_BATCH_MAX)),

@@ -58,7 +58,7 @@ export async function request(method, url, { body, headers, signal, timeoutMs = 
     throw new ApiError(0, { detail: "the server does not respond", outcome: "unknown" });
   }
   const json = parseOrNull(text);
-  if (response.ok && (json || response.status === 204)) return json;
+  if (response.ok && (json || [202, 204].includes(response.status))) return json;
   if (response.status === 401) apiEvents.dispatchEvent(new Event("unauthenticated"));
   // The API advises to use another server, which is not the console's choice.
   if (json?.code === "no_leader") json.detail = "the server has no contact with a leader";

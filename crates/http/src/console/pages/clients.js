@@ -13,9 +13,12 @@ import { MESSAGES_PER_PAGE, MessageBrowser, Delayed } from "../parts/messages.js
 import { compose } from "../parts/send.js";
 import { Subscriptions } from "../parts/subscriptions.js";
 import { WhyMessagesWait } from "../parts/why.js";
-import { Badge, Button, Empty, Loaded, PageHeader, Value } from "../ui/basics.js";
+import { Badge, Button, Empty, Loaded, Notice, PageHeader, Value } from "../ui/basics.js";
 import { ask } from "../ui/dialog.js";
 import { DeadLetters } from "./queues.js";
+
+/** Starts the name of a client that is the end of a bridge. */
+const BRIDGE_PREFIX = "$bridge/";
 
 const INBOX_FIELDS = [
   { name: "max_bytes", label: "Maximum size", type: "size", unset: "Cluster quota", half: true },
@@ -175,7 +178,12 @@ export function Client({ name, tab, cluster }) {
           <${Button} icon="trash" label="Deregister client" onClick=${() => deregister(client, stats)} />
           <${Button} onClick=${() => compose({ from: name })}>Send as this client<//>`}
         ${maySend && html`<${Button} kind="primary" icon="send" onClick=${() => compose({ to: name })}>Send to inbox<//>`}`,
-      summary: html`<${BacklogFigures} stats=${stats} more=${figures} />`,
+      summary: html`
+        ${name.startsWith(BRIDGE_PREFIX) && html`
+          <${Notice} title="This client is the end of a bridge.">
+            Change or delete it on the page of the bridge <${Link} kind="bridge" name=${name.slice(BRIDGE_PREFIX.length)} />.
+          <//>`}
+        <${BacklogFigures} stats=${stats} more=${figures} />`,
       tabs: [
         mayConsume && {
           id: "messages",

@@ -15,7 +15,7 @@ const SCANNED_PER_REQUEST = 500;
 const OPEN_LEVELS = 2;
 
 const hasFailed = ({ state, wait }) =>
-  ["dead_lettered", "cancelled", "expired", "forgotten"].includes(state) ||
+  ["dead_lettered", "cancelled", "expired", "forwarded", "forgotten"].includes(state) ||
   (state === "waiting" && wait?.failed > 0 && wait.on_failure === "wait");
 
 /** Which dependencies each view shows, and how many of them a job has. */

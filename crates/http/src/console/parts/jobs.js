@@ -19,6 +19,7 @@ export const STATES = {
   dead_lettered: { title: "Dead-lettered", tone: "bad", meaning: "It has failed, and runs again only if you retry it" },
   cancelled: { title: "Cancelled", meaning: "It can be retried for as long as its queue keeps it" },
   expired: { title: "Expired", tone: "warning", meaning: "Its time to live has ended" },
+  forwarded: { title: "Forwarded", meaning: "A bridge has taken it to another cluster, and its result does not return" },
 };
 
 /** The reasons for which a job waits. */
@@ -34,6 +35,7 @@ export const REASONS = {
   full_target: "Full target",
   limit: "Queue limit",
   delay: "Not due yet",
+  bridge: "Waits for a bridge",
 };
 
 /** What else a deletion ends. */

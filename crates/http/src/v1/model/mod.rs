@@ -1,6 +1,7 @@
 //! The JSON types of `/v1`. Their doc comments become the descriptions in the OpenAPI document.
 
 pub(super) mod access;
+mod bridges;
 pub(super) mod cluster;
 pub(super) mod dry_run;
 mod inbox;
@@ -30,6 +31,7 @@ use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::{Name, NameKind, Stamp, Time, Timestamp};
 use serde::{Deserialize, Deserializer};
 
+pub use self::bridges::*;
 pub use self::inbox::*;
 pub use self::job_search::*;
 pub use self::jobs::*;

@@ -184,7 +184,7 @@ fn addresses(to: Recipients) -> BTreeSet<Address> {
         Recipients::Job(job) => [Address::Queue(job.queue.clone())].into(),
         Recipients::Topic(name) => [Address::Topic(name)].into(),
         // The `to` of a message cannot name an exchange.
-        Recipients::Exchange(_) => BTreeSet::new(),
+        Recipients::Exchange(_) | Recipients::Position(_) => BTreeSet::new(),
         Recipients::Broadcast => [Address::Broadcast].into(),
         Recipients::AckAndSend(operation) => operation.results.iter().map(|result| result.to.clone()).collect(),
     }

@@ -40,7 +40,7 @@ const ACTIONS: [(&str, JobAction); 5] = [
 struct SearchParams {
     /// The states, separated by commas. Defaults to all.
     #[param(
-        pattern = "^(waiting|delayed|blocked|ready|in_flight|retrying|acked|dead_lettered|cancelled|expired)(,(waiting|delayed|blocked|ready|in_flight|retrying|acked|dead_lettered|cancelled|expired))*$"
+        pattern = "^(waiting|delayed|blocked|ready|in_flight|retrying|acked|dead_lettered|cancelled|expired|forwarded)(,(waiting|delayed|blocked|ready|in_flight|retrying|acked|dead_lettered|cancelled|expired|forwarded))*$"
     )]
     state: Option<String>,
     /// The task.

@@ -173,6 +173,7 @@ pub(super) async fn result(
         }
         (None, JobState::Acked, _) => return Ok(Reply::no_content()),
         (None, JobState::Forgotten, _) => "; a queue keeps results only for its `result_ttl_ms`".to_owned(),
+        (None, JobState::Forwarded, _) => "; a bridge has taken it, and its result does not return".to_owned(),
         (None, state, _) if !state.has_ended() => "; ask again with `wait`".to_owned(),
         (None, _, error) => error.map(|error| format!(": {error}")).unwrap_or_default(),
     };

@@ -3,6 +3,7 @@
 mod access;
 mod admin;
 mod answers;
+mod bridges;
 mod clients;
 mod controls;
 mod cursors;
@@ -164,6 +165,12 @@ pub(crate) fn routes() -> Router {
         .route("/v1/schedules/{schedule}/pause", post(schedules::pause))
         .route("/v1/schedules/{schedule}/resume", post(schedules::resume))
         .route("/v1/schedules/{schedule}/run", post(schedules::run))
+        .route("/v1/bridges", get(bridges::list))
+        .route("/v1/bridges/{bridge}", put(bridges::put).get(bridges::get).delete(bridges::delete))
+        .route("/v1/bridges/{bridge}/pause", post(bridges::pause))
+        .route("/v1/bridges/{bridge}/resume", post(bridges::resume))
+        .route("/v1/bridges/{bridge}/why", get(why::bridge))
+        .route("/v1/remotes", get(bridges::remotes))
         .route("/v1/topics", get(topics::list).post(topics::create))
         .route("/v1/topics/{topic}", get(topics::get).delete(topics::delete))
         .route("/v1/topics/{topic}/retention", put(replay::retain).delete(replay::stop_retaining))

@@ -10,7 +10,7 @@ use restante_proto::monitoring::explanation::WhySubject;
 use restante_proto::request::query;
 
 use super::answers::ask;
-use crate::v1::extract::{ClientPath, JobPath, QueuePath};
+use crate::v1::extract::{BridgePath, ClientPath, JobPath, QueuePath};
 use crate::v1::problem::Problem;
 use crate::v1::reply::Reply;
 
@@ -67,4 +67,20 @@ pub(super) async fn inbox(
     ClientPath(name): ClientPath,
 ) -> Result<Reply, Problem> {
     explain(&caller, WhySubject::Inbox(name)).await
+}
+
+/// Explains why the messages of a bridge wait. It needs `monitor` on the client `$bridge/NAME`.
+#[cfg_attr(test, utoipa::path(
+    get, path = "/v1/bridges/{bridge}/why", tag = "bridges", operation_id = "explainBridge",
+    params(("bridge" = String, Path, description = "The bridge's name, or that of an end.", pattern = "^[A-Za-z0-9._@-]+$", min_length = 1, max_length = 129)),
+    responses(
+        (status = 200, description = "One wait, or none if the bridge runs and has forwarded everything.", body = Explanation),
+        (status = 404, description = "`no_such_bridge`", body = Problem, content_type = "application/problem+json"),
+    ),
+))]
+pub(super) async fn bridge(
+    Extension(caller): Extension<Caller>,
+    BridgePath(name): BridgePath,
+) -> Result<Reply, Problem> {
+    explain(&caller, WhySubject::Bridge(name)).await
 }

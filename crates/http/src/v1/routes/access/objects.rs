@@ -19,7 +19,7 @@ use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
 
-/// Lists the subscriptions, bindings, schedules, dead-letter routes, exchanges, queues and topics that a user owns. Needs `admin`.
+/// Lists the subscriptions, bindings, schedules, dead-letter routes, exchanges, queues, topics and bridges that a user owns. Needs `admin`.
 ///
 /// An object stops while none of its owners is active, so this shows what disabling or deleting the user would stop.
 #[cfg_attr(test, utoipa::path(
