@@ -10,10 +10,10 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::serve::reload::{Configuration, Reloader, Values};
 use crate::commands::{
-    amqp, app, auth, backup, bench, binding, cert, chat, clients, cluster, config, consume, context, cursor, delayed,
-    demo, deregister, exchange, export, generate, health, inbox, init, job, login, mqtt, namespace, object_store,
-    policy, prepare, quarantine, queue, quota, register, release, replay, request, restore, resume, role, schedule,
-    send, serve, server, status, token, top, topic, usage, user, why, work, worker,
+    amqp, app, auth, backup, bench, binding, bridge, cert, chat, clients, cluster, config, consume, context, cursor,
+    delayed, demo, deregister, exchange, export, generate, health, inbox, init, job, login, mqtt, namespace,
+    object_store, policy, prepare, quarantine, queue, quota, register, release, replay, request, restore, resume, role,
+    schedule, send, serve, server, status, token, top, topic, usage, user, why, work, worker,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging, output};
@@ -72,6 +72,7 @@ pub enum Command {
     Binding(binding::Binding),
     Policy(policy::Policy),
     Amqp(amqp::Amqp),
+    Bridge(bridge::Bridge),
     Inbox(inbox::Inbox),
     Replay(replay::Replay),
     Chat(chat::Chat),
@@ -248,6 +249,7 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Binding(binding) => binding.run(&connection()?).await,
         Command::Policy(policy) => policy.run(&connection()?).await,
         Command::Amqp(amqp) => amqp.run(&connection()?).await,
+        Command::Bridge(bridge) => bridge.run(&connection()?).await,
         Command::Delayed(delayed) => delayed.run(&connection()?).await,
         Command::Quota(quota) => quota.run(&connection()?).await,
         Command::Usage(usage) => usage.run(&connection()?).await,

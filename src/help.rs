@@ -33,13 +33,16 @@ Exit codes:
   11   not authenticated: credentials are missing, wrong, expired or revoked
   12   permission denied
   13   TLS is required, or a certificate was not accepted
-  14   the awaited job was dead-lettered, was cancelled or has expired
+  14   the awaited job was dead-lettered, was cancelled, has expired or was forwarded
   130  interrupted";
 
 /// The headings of the list of commands, in order, and the commands below each.
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Jobs", &["queue", "send", "work", "job", "why", "schedule", "release", "delayed"]),
-    ("Topics and routing", &["publish", "topic", "replay", "cursor", "mqtt", "exchange", "binding", "policy", "amqp"]),
+    (
+        "Topics and routing",
+        &["publish", "topic", "replay", "cursor", "mqtt", "exchange", "binding", "policy", "amqp", "bridge"],
+    ),
     ("Inboxes", &["register", "deregister", "clients", "consume", "peek", "inbox", "request", "reply", "chat"]),
     ("Running servers", &["serve", "cluster", "init", "prepare", "cert", "config", "health", "quarantine"]),
     (

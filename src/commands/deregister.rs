@@ -3,11 +3,12 @@
 use clap::Args;
 use restante_client::Client;
 use restante_proto::Name;
+use restante_proto::bridge::END_PREFIX;
 use serde::Serialize;
 
 use crate::common::confirm::{Confirm, Loss};
 use crate::common::connection::Connection;
-use crate::common::failure::{Context as _, Failure};
+use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::output::Output;
 
 /// Deregister a client and delete its inbox, including pending messages.
@@ -37,6 +38,14 @@ impl Deregister {
         let name = &self.name;
         let cannot = format!("cannot deregister {}", self.name);
         let deregister = async |client: &Client| {
+            // An ordinary client may have such a name from an earlier release.
+            if let Some(bridge) = name.strip_prefix(END_PREFIX)
+                && client.bridge(bridge).info().await.is_ok()
+            {
+                return Err(Failure::new(Exit::Usage, "it is the end of a bridge")
+                    .context(&cannot)
+                    .hint(format!("Use `restante bridge delete {bridge}`, which also takes care of the other end.")));
+            }
             let loss = async {
                 let stats = client.inbox_info(name).await.context(&cannot)?.stats;
                 let (_, retained) = client.inbox_settings(name).await.context(&cannot)?;

@@ -7,6 +7,7 @@ pub mod auth;
 pub mod backup;
 pub mod bench;
 pub mod binding;
+pub mod bridge;
 pub mod cert;
 pub mod chat;
 pub mod clients;

@@ -54,12 +54,12 @@ enum Command {
     /// Browse and delete MQTT retained messages, which are the last values of topics. For a retained topic, see `restante topic`
     #[command(subcommand)]
     Retained(Retained),
-    /// Create users and roles from the password and ACL files of Mosquitto 2.0 or 2.1
+    /// Create users, roles and bridges from the files of Mosquitto 2.0 or 2.1
     ///
     /// The hashes are kept, so clients keep their passwords. A line that cannot be carried over exactly is reported with its
     /// number, and never grants more than it did. The rest is imported, and the exit code is then 1.
     ///
-    /// It is safe to interrupt the command and to run it again. It deletes nothing, and changes existing users and roles only
+    /// It is safe to interrupt the command and to run it again. It deletes nothing, and changes existing users, roles and bridges only
     /// with --overwrite.
     Import(Import),
 }

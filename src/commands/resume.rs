@@ -9,7 +9,7 @@ use crate::common::output::Output;
 /// End the pause of a cluster that was restored with --paused.
 ///
 /// What has become due since the backup happens at once: messages expire, delayed ones arrive, and schedules treat their
-/// occurrences as after an outage. Queues and schedules that were paused one by one stay so. A cluster cannot be paused again.
+/// occurrences as after an outage. Queues and schedules that were paused one by one stay so, and so do bridges. A cluster cannot be paused again.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:

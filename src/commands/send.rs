@@ -454,7 +454,7 @@ impl Sender<'_> {
             Recipients::Job(job) => format!("queue {}", job.queue),
             Recipients::Topic(name) => format!("topic {name}"),
             Recipients::Exchange(name) => format!("exchange {name}"),
-            Recipients::Broadcast | Recipients::AckAndSend(_) => "all clients".to_owned(),
+            Recipients::Broadcast | Recipients::AckAndSend(_) | Recipients::Position(_) => "all clients".to_owned(),
         }
     }
 

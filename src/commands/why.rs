@@ -6,6 +6,7 @@ use clap::Args;
 use restante_client::Client;
 use restante_client::explanation::{Cause, Explanation, Wait};
 use restante_proto::Name;
+use restante_proto::bridge::END_PREFIX;
 
 use crate::commands::job::JobId;
 use crate::commands::queue::suggest_if_queue;
@@ -19,12 +20,13 @@ use crate::common::output::{Output, counted, printable};
 /// None of the suggested commands discards a message. Replace their words in capitals.
 #[derive(Debug, Args)]
 #[command(
-    override_usage = "restante why [OPTIONS] <QUEUE>\n       restante why [OPTIONS] [QUEUE] <JOB>\n       restante why [OPTIONS] --inbox <NAME>",
+    override_usage = "restante why [OPTIONS] <QUEUE>\n       restante why [OPTIONS] [QUEUE] <JOB>\n       restante why [OPTIONS] --inbox <NAME>\n       restante why [OPTIONS] --bridge <NAME>",
     after_long_help = "\
 Examples:
   restante why orders
   restante why 1245184
   restante why --inbox bob
+  restante why --bridge up
   restante job list --queue orders --reason key      list the jobs behind a count
 
 Reasons:
@@ -38,11 +40,12 @@ Reasons:
   retry         it waits for its next attempt
   full_target   it is a dead letter that its target queue cannot take
   limit         its queue is at its limit on concurrency or on results
-  delay         it is not due yet"
+  delay         it is not due yet
+  bridge        a bridge has yet to forward it"
 )]
 pub struct Why {
     /// A queue's name, or a job's id as `restante job show` takes it
-    #[arg(value_name = "QUEUE", required_unless_present = "inbox")]
+    #[arg(value_name = "QUEUE", required_unless_present_any = ["inbox", "bridge"])]
     subject: Option<String>,
     /// The id of a job in that queue
     #[arg(value_name = "JOB")]
@@ -50,6 +53,10 @@ pub struct Why {
     /// Explain the inbox of this client instead
     #[arg(long, value_name = "NAME", conflicts_with = "subject")]
     inbox: Option<Name>,
+
+    /// Explain this bridge instead
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["subject", "inbox"])]
+    bridge: Option<Name>,
     #[command(flatten)]
     output: Output,
 }
@@ -60,6 +67,16 @@ impl Why {
     }
 
     async fn execute(&self, client: &Client) -> Result<(), Failure> {
+        // The inbox of a bridge's end is its buffer.
+        if let Some(name) = self.bridge.as_deref().or_else(|| self.inbox.as_ref()?.strip_prefix(END_PREFIX)) {
+            let explanation = client.bridge(name).why().await.context(format_args!("cannot explain bridge {name}"))?;
+            return self.output.print(&explanation, |it| match it.waits.first() {
+                Some(wait) => {
+                    chain_text(format!("bridge {name} has {}", counted(wait.messages, "unsent message")), wait)
+                }
+                None => format!("bridge {name} is running, and has no unsent messages"),
+            });
+        }
         if let Some(name) = &self.inbox {
             let found = suggest_if_queue(client, name, &format!("why {name}"), client.why_inbox(name).await).await;
             let explanation = found.context(format_args!("cannot explain the inbox of {name}"))?;
@@ -100,7 +117,12 @@ fn log_text(name: &str, explanation: &Explanation) -> String {
 
 /// The reason of `subject`, the chain to its root, and the advice. Each command is alone on its line, so that it can be copied.
 fn wait_text(subject: &str, wait: &Wait) -> String {
-    let mut lines = vec![format!("{subject}: {}", label(wait))];
+    chain_text(format!("{subject}: {}", label(wait)), wait)
+}
+
+/// The chain and the advice of `wait`, below a heading.
+fn chain_text(heading: String, wait: &Wait) -> String {
+    let mut lines = vec![heading];
     for (index, step) in wait.steps.iter().enumerate() {
         lines.push(format!("  {}{}", if index == 0 { "" } else { "-> " }, printable(&step.text)));
     }

@@ -38,7 +38,7 @@ pub enum Exit {
     PermissionDenied = 12,
     /// A secure connection could not be established.
     Tls = 13,
-    /// The awaited job was dead-lettered, was cancelled or has expired.
+    /// The awaited job was dead-lettered, was cancelled, has expired or was forwarded by a bridge.
     JobFailed = 14,
     /// Ctrl-C.
     Interrupted = 130,
@@ -132,7 +132,9 @@ fn is_not_found(error_code: &client::ErrorCode) -> bool {
     match error_code {
         NotFound { kind, .. } => *kind != AccessKind::Namespace,
         client::ErrorCode::Routing(error) => matches!(**error, client::routing::RoutingError::NoSuchExchange(_)),
-        client::ErrorCode::NoSuchRelease | client::ErrorCode::NoSuchSchedule { .. } => true,
+        client::ErrorCode::NoSuchBridge
+        | client::ErrorCode::NoSuchRelease
+        | client::ErrorCode::NoSuchSchedule { .. } => true,
         other => {
             matches!(other, NotRegistered | NoSuchQueue | NoSuchDeadLetterQueue { .. } | NoSuchTopic | NoSuchCursor)
         }

@@ -26,6 +26,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("client-ca", "\"client-ca.pem\""),
     ("client-crl", "\"client-crl.pem\""),
     ("listener", "[{ address = 1883, plaintext = true }, { address = 9001, protocols = [\"websocket\"] }]"),
+    ("remote", "[{ name = \"cloud\", url = [\"restantes://hub.example.com\"], token-file = \"cloud.token\" }]"),
     ("peer-ca", "\"server-ca.pem\""),
     ("peer-cert", "\"peer.pem\""),
     ("peer-key", "\"peer.key\""),

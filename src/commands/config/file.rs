@@ -8,8 +8,16 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::schema::Setting;
-use crate::commands::serve::listeners;
+use crate::commands::serve::fields::{self, Syntax};
+use crate::commands::serve::{listeners, remotes};
 use crate::common::failure::{Exit, Failure};
+
+/// The settings that a file gives as an array of tables, such as `[[listener]]`.
+const TABLE_SETTINGS: [&Syntax; 2] = [&listeners::SYNTAX, &remotes::SYNTAX];
+
+fn table_syntax(name: &str) -> Option<&'static Syntax> {
+    TABLE_SETTINGS.into_iter().find(|syntax| syntax.setting == name)
+}
 
 /// A validated config file.
 #[derive(Debug, Clone, Default)]
@@ -47,8 +55,10 @@ impl File {
                 *value = directory.join(&*value).display().to_string();
             }
         }
-        if let (Some((value, _)), Some(directory)) = (values.get_mut(listeners::SETTING), path.parent()) {
-            *value = listeners::resolve_paths(value, directory);
+        for syntax in TABLE_SETTINGS {
+            if let (Some((value, _)), Some(directory)) = (values.get_mut(syntax.setting), path.parent()) {
+                *value = syntax.resolve_paths(value, directory);
+            }
         }
         Ok(Self { path: shown, values })
     }
@@ -82,10 +92,10 @@ pub fn parse(text: &str, settings: &[Setting]) -> Result<BTreeMap<String, (Strin
             problems.push(at(key.span().start, unknown_key_message(name, value.get_ref().is_table(), settings)));
             continue;
         };
-        if name == listeners::SETTING
+        if let Some(syntax) = table_syntax(name)
             && let DeValue::Array(items) = value.get_ref()
         {
-            let found = Vec::from_iter(items.iter().filter_map(|item| listener_problem(item, settings)));
+            let found = Vec::from_iter(items.iter().filter_map(|item| table_problem(syntax, item, settings)));
             if !found.is_empty() {
                 problems.extend(found.into_iter().map(|(offset, what)| at(offset, what)));
                 continue;
@@ -110,10 +120,10 @@ fn to_flag_value(setting: &Setting, value: &Spanned<DeValue<'_>>) -> Result<Stri
         DeValue::Boolean(on) if *is_switch => Ok(on.to_string()),
         _ if *is_switch => Err(format!("{name} must be true or false")),
         DeValue::Boolean(_) => Err(format!("{name} does not accept true or false")),
-        DeValue::Array(items) if name == listeners::SETTING => {
-            Ok(items.iter().map(|item| listener(item.get_ref())).collect::<Result<Vec<_>, _>>()?.join(";"))
+        DeValue::Array(items) if let Some(syntax) = table_syntax(name) => {
+            Ok(items.iter().map(|item| table(syntax, item.get_ref())).collect::<Result<Vec<_>, _>>()?.join(";"))
         }
-        single if name == listeners::SETTING => listener(single),
+        single if let Some(syntax) = table_syntax(name) => table(syntax, single),
         DeValue::Array(items) => {
             let items = items.iter().map(|item| scalar(name, item.get_ref())).collect::<Result<Vec<_>, _>>()?;
             Ok(items.join(","))
@@ -129,37 +139,37 @@ fn to_flag_value(setting: &Setting, value: &Spanned<DeValue<'_>>) -> Result<Stri
     }
 }
 
-/// The first error in one `[[listener]]` table, and its byte offset.
-fn listener_problem(item: &Spanned<DeValue<'_>>, settings: &[Setting]) -> Option<(usize, String)> {
+/// The first error in one table of a setting, and its byte offset.
+fn table_problem(syntax: &Syntax, item: &Spanned<DeValue<'_>>, settings: &[Setting]) -> Option<(usize, String)> {
+    let setting = syntax.setting;
     if let DeValue::Table(entries) = item.get_ref() {
         for key in entries.keys() {
             let name: &str = key.get_ref();
-            if !listeners::is_key(name) && settings.iter().any(|setting| setting.name == name) {
-                let advice = "is a setting of the server; move it above the first [[listener]] and any other section";
-                return Some((key.span().start, format!("{name} {advice}")));
+            if !syntax.is_key(name) && settings.iter().any(|setting| setting.name == name) {
+                let advice = format!("move it above the first [[{setting}]] and any other section");
+                return Some((key.span().start, format!("{name} is a setting of the server; {advice}")));
             }
         }
     }
-    let error = listener(item.get_ref()).and_then(|text| text.parse::<listeners::Listeners>()).err()?;
-    Some((item.span().start, format!("in this listener: {error}")))
+    let error = table(syntax, item.get_ref()).and_then(|text| (syntax.check)(&text)).err()?;
+    Some((item.span().start, format!("in this {setting}: {error}")))
 }
 
-/// Converts one `[[listener]]` table to the syntax of the flag.
-fn listener(value: &DeValue<'_>) -> Result<String, String> {
-    let DeValue::Table(entries) = value else { return scalar(listeners::SETTING, value) };
-    let mut fields = Vec::new();
+/// Converts one table of a setting to the syntax of its flag.
+fn table(syntax: &Syntax, value: &DeValue<'_>) -> Result<String, String> {
+    let DeValue::Table(entries) = value else { return scalar(syntax.setting, value) };
+    let mut pairs = Vec::new();
     for (key, value) in entries.iter() {
         let key: &str = key.get_ref();
-        let value = match value.get_ref() {
-            DeValue::Boolean(on) => on.to_string(),
-            DeValue::Array(items) => {
-                items.iter().map(|item| scalar(key, item.get_ref())).collect::<Result<Vec<_>, _>>()?.join("+")
-            }
-            other => scalar(key, other)?,
+        let values = match value.get_ref() {
+            DeValue::Boolean(on) => vec![on.to_string()],
+            DeValue::Array(items) => items.iter().map(|item| scalar(key, item.get_ref())).collect::<Result<_, _>>()?,
+            other => vec![scalar(key, other)?],
         };
-        fields.push(format!("{key}={}", listeners::escape(&value)));
+        let values = if syntax.repeated_keys.contains(&key) { values } else { vec![values.join("+")] };
+        pairs.extend(values.iter().map(|value| format!("{key}={}", fields::escape(value))));
     }
-    Ok(fields.join(","))
+    Ok(pairs.join(","))
 }
 
 fn scalar(name: &str, value: &DeValue<'_>) -> Result<String, String> {
@@ -225,6 +235,12 @@ mod tests {
         let text =
             "[[listener]]\naddress = 1\nplaintext = true\n[[listener]]\naddress = 2\nprotocols = ['mqtt', 'http']";
         assert_eq!(parsed(text).unwrap()["listener"].0, "address=1,plaintext=true;address=2,protocols=mqtt+http");
+    }
+
+    #[test]
+    fn remote_tables_repeat_the_keys_of_their_lists() {
+        let text = "[[remote]]\nallow = 'a,b'\nname = 'hub'\nurl = ['mqtt://a', 'mqtt://b']";
+        assert_eq!(parsed(text).unwrap()["remote"].0, "allow=a%2Cb,name=hub,url=mqtt://a,url=mqtt://b");
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
 use std::time::Duration;
 
+use bytes::Bytes;
 use restante_client::{Client, Message, Queue, QueueOptions};
 use restante_runtime as runtime;
 use serde::Serialize;
@@ -118,7 +119,8 @@ pub async fn run(servers: &mut Servers, narrator: &Narrator) -> Result<JobCounts
     let done = wait_for_acks(&jobs, JOBS, servers, narrator).await?;
     process::stop(&mut workers.iter_mut().collect::<Vec<_>>()).await;
     narrator.say(&format!("the other workers have finished: {done} jobs are acked"));
-    let counts = check_results(&results).await.context("cannot read the results")?;
+    let payloads = peek_all(&results).await.context("cannot read the results")?;
+    let counts = JobCounts::of(JOBS, payloads.iter().map(|payload| &payload[..]));
     client.close().await;
     Ok(counts)
 }
@@ -168,15 +170,16 @@ async fn wait_for_acks(jobs: &Queue, count: u64, servers: &mut Servers, narrator
     }
 }
 
-async fn check_results(results: &Queue) -> Result<JobCounts, Failure> {
+/// The payloads of all messages of a queue, in order.
+pub async fn peek_all(queue: &Queue) -> Result<Vec<Bytes>, Failure> {
     let mut payloads = Vec::new();
     let mut next = Some(None);
     while let Some(after) = next {
-        let page = results.peek(after, u32::MAX).await?;
+        let page = queue.peek(after, u32::MAX).await?;
         payloads.extend(page.messages.into_iter().map(|queued| queued.message.payload));
         next = page.next.map(Some);
     }
-    Ok(JobCounts::of(JOBS, payloads.iter().map(|payload| &payload[..])))
+    Ok(payloads)
 }
 
 #[cfg(test)]

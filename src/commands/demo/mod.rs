@@ -1,7 +1,9 @@
 //! `restante demo`: a self-checking failover demonstration.
 
+mod bridge;
 mod jobs;
 mod journal;
+mod line;
 mod narrator;
 mod players;
 mod report;
@@ -27,11 +29,14 @@ use narrator::Narrator;
 ///
 /// Prints how many messages were sent, accepted, delivered, lost, duplicated and reordered, as recorded by the clients,
 /// and whether each job's result appeared exactly once. Exits with 8 if verification fails.
+///
+/// With --bridge, an edge server exchanges messages with the cluster instead, while their line is cut and both are killed.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
   restante demo
   restante demo --ports 9001,9002,9003 --messages 100000
+  restante demo --bridge
   restante demo --json | jq .counts                  progress goes to stderr")]
 pub struct Demo {
     /// Ports on 127.0.0.1 for the three servers
@@ -40,6 +45,10 @@ pub struct Demo {
     /// Total number of messages to send
     #[arg(long, value_name = "N", default_value_t = 12_000, value_parser = clap::value_parser!(u64).range(60..=1_000_000))]
     messages: u64,
+    /// Show bridges between an edge server, on a free port, and the cluster
+    #[arg(long)]
+    bridge: bool,
+
     /// Directory for the servers' data and logs; must be empty, and is kept afterwards [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
@@ -51,6 +60,12 @@ pub struct Demo {
 pub const PLAYERS: usize = 6;
 /// Number of servers in the demo.
 pub const SERVERS: usize = 3;
+
+/// The report of the demo that has run.
+enum Outcome {
+    Failover(Box<report::Report>),
+    Bridge(bridge::BridgeReport),
+}
 
 impl Demo {
     /// Runs the demo and prints its report. Fails if verification fails.
@@ -68,11 +83,27 @@ impl Demo {
         let (data, temporary) = files::data_directory(self.data.as_deref(), "restante-demo-")?;
         let mut narrator = Narrator::new(self.output.json);
         let mut servers = Servers::new(&self.ports, &data)?;
-        let outcome = interrupt.race(scenario::run_scenario(&mut servers, &mut narrator, self.messages)).await;
+        let mut edge = None;
+        let act = async {
+            if !self.bridge {
+                return scenario::run_scenario(&mut servers, &mut narrator, self.messages)
+                    .await
+                    .map(Box::new)
+                    .map(Outcome::Failover);
+            }
+            let directory = data.join("edge");
+            files::create_private(&directory)?;
+            let edge = edge.insert(Servers::new(&process::free_ports(1).await?, &directory)?);
+            bridge::run(edge, &mut servers, &narrator, self.messages).await.map(Outcome::Bridge)
+        };
+        let outcome = interrupt.race(act).await;
         narrator.end_traffic();
         // Always stop the servers, even after a failure or Ctrl-C.
         let stopping = async {
-            let killed = servers.stop().await;
+            let mut killed = 0;
+            for servers in edge.iter_mut().chain([&mut servers]) {
+                killed += servers.stop().await;
+            }
             if killed > 0 {
                 narrator.say(&format!("{killed} servers did not stop in time and were killed"));
             }
@@ -83,10 +114,15 @@ impl Demo {
             _ = interrupt.next() => true,
             () = stopping => false,
         };
-        drop(servers);
+        drop((edge, servers));
         let result = match outcome {
             Ok(_) if interrupted_again => Err(Failure::interrupted()),
-            Ok(report) => self.output.print(&report, report::Report::text).and_then(|()| report.check()),
+            Ok(Outcome::Failover(report)) => {
+                self.output.print(&*report, report::Report::text).and_then(|()| report.check())
+            }
+            Ok(Outcome::Bridge(report)) => {
+                self.output.print(&report, bridge::BridgeReport::text).and_then(|()| report.check())
+            }
             Err(failure) if failure.exit == Exit::Interrupted => {
                 let kept = if self.data.is_some() { "" } else { " and removed the temporary data" };
                 Err(Failure::new(failure.exit, format!("interrupted: stopped the servers{kept}")))

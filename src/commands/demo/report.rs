@@ -159,15 +159,20 @@ impl Report {
 
     /// Fails if a count is wrong, the digests differ, or a client reported an error.
     pub fn check(&self) -> Result<(), Failure> {
-        if self.ok {
-            return Ok(());
-        }
-        Err(Failure::new(Exit::VerificationFailed, "verification failed. This is a bug in Restante; please report it"))
+        verdict(self.ok)
     }
 }
 
+/// Fails unless the verification of a demo has succeeded.
+pub fn verdict(is_ok: bool) -> Result<(), Failure> {
+    if is_ok {
+        return Ok(());
+    }
+    Err(Failure::new(Exit::VerificationFailed, "verification failed. This is a bug in Restante; please report it"))
+}
+
 /// Formats one line per label and count. A count that differs from the expected one is flagged.
-fn count_lines(rows: &[(&str, u64, Option<u64>)]) -> String {
+pub fn count_lines(rows: &[(&str, u64, Option<u64>)]) -> String {
     let line = |&(what, count, expected): &(&str, u64, Option<u64>)| {
         let wrong = expected.filter(|expected| *expected != count);
         let flag = wrong.map_or(String::new(), |expected| format!("  expected {}", grouped(expected)));

@@ -47,6 +47,7 @@ States of a job:
   waiting, delayed, blocked, ready, in_flight, retrying   it has not ended; see `restante queue --help`
   acked                                                   it has succeeded
   dead_lettered, cancelled, expired                       it has not; `wait` and `result` exit with 14
+  forwarded                                               a bridge has taken it; they exit with 14
   forgotten                                               the queue has no record of it; they exit with 3")]
 pub struct Job {
     #[command(subcommand)]

@@ -281,6 +281,7 @@ impl NamedJob {
             }
             JobState::Cancelled => failed("was cancelled"),
             JobState::Expired => failed("has expired"),
+            JobState::Forwarded => failed("was forwarded by a bridge, and its result does not return"),
             JobState::Forgotten => Failure::new(Exit::Rejected, format!("there is no record of how {name} has ended"))
                 .hint(format!(
                     "A queue keeps that for the time of `restante queue set {queue} --keep-results 1h`, and not for jobs \

@@ -12,7 +12,6 @@ use restante_proto::limits::{NAME_BYTES_MAX, PERMISSIONS_PER_ROLE_MAX, ROLES_PER
 use restante_proto::messaging::mqtt_topic::{INBOX_PREFIX, QUEUE_PREFIX};
 use restante_proto::security::access::ADMIN;
 use restante_proto::security::permission::Permission;
-use serde::Serialize;
 
 /// The role of all users of an ACL file, and the start of the names of the other roles.
 const BASE_ROLE: &str = "mosquitto";
@@ -54,7 +53,7 @@ pub struct Translation {
 }
 
 /// A difference that affects only some clients, which the files do not show.
-#[derive(Debug, Serialize)]
+#[derive(Debug)]
 pub struct Note {
     /// The lines of the ACL file that it concerns.
     pub lines: BTreeSet<usize>,

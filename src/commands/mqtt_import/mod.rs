@@ -1,6 +1,9 @@
-//! `restante mqtt import`: creates users and roles from Mosquitto's password and ACL files.
+//! `restante mqtt import`: creates users and roles from Mosquitto's password and ACL files, and bridges from its configuration.
 
 mod acl;
+mod bridges;
+mod config;
+mod connections;
 mod passwords;
 mod plan;
 
@@ -15,6 +18,7 @@ use restante_proto::request::operation::Operation;
 use restante_proto::security::auth::DEFAULT_NAMESPACE;
 use serde::Serialize;
 
+use self::bridges::{BridgeArgs, Mode, NeededRemote};
 use self::passwords::PasswordFile;
 use self::plan::{Counts, Existing, Plan, stored_name};
 use crate::common::connection::Connection;
@@ -43,23 +47,44 @@ pub struct Import {
     /// A file with one such name on each line
     #[arg(long, value_name = "FILE", group = "input")]
     users_file: Option<PathBuf>,
+    #[command(flatten)]
+    bridges: BridgeArgs,
     /// Report what would happen, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Replace the passwords of existing users and, with --acl-file, their imported roles. Administrators never change
+    /// Replace the passwords of existing users and, with --acl-file, their imported roles. Administrators never change. With
+    /// --config-file, replace existing bridges and password files
     #[arg(long)]
     overwrite: bool,
     #[command(flatten)]
     output: Output,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Report {
     dry_run: bool,
     users: Counts,
     roles: Counts,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bridges: Option<Counts>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remotes: Option<Vec<NeededRemote>>,
     problems: Vec<Problem>,
-    notes: Vec<acl::Note>,
+    notes: Vec<Note>,
+}
+
+/// A difference that does not change the exit code.
+#[derive(Serialize)]
+struct Note {
+    /// The lines of the ACL file that it concerns.
+    lines: BTreeSet<usize>,
+    message: String,
+}
+
+impl Note {
+    fn new(message: impl Into<String>) -> Self {
+        Self { lines: BTreeSet::new(), message: message.into() }
+    }
 }
 
 /// Something that is not carried over exactly.
@@ -82,6 +107,30 @@ fn read(path: Option<&Path>) -> Result<Option<Vec<u8>>, Failure> {
 
 impl Import {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
+        let has_users = [&self.password_file, &self.acl_file, &self.users_file].iter().any(|file| file.is_some())
+            || !self.users.is_empty();
+        let mut report = if has_users { self.import_users(connection).await? } else { Report::default() };
+        report.dry_run = self.dry_run;
+        let mode = Mode { dry_run: self.dry_run, overwrite: self.overwrite };
+        if let Some(outcome) = self.bridges.import(connection, mode).await? {
+            report.bridges = Some(outcome.counts);
+            report.remotes = Some(outcome.remotes);
+            report.problems.extend(outcome.problems);
+            report.notes.extend(outcome.notes.into_iter().map(Note::new));
+        }
+        report.problems.sort();
+        self.output.print(&report, |report| report_text(report, has_users))?;
+        let verb = if self.dry_run { "would be" } else { "was" };
+        match report.problems.len() as u64 {
+            0 => Ok(()),
+            count => Err(Failure::new(
+                Exit::Failed,
+                format!("{}; everything else {verb} imported", counted(count, "problem")),
+            )),
+        }
+    }
+
+    async fn import_users(&self, connection: &Connection) -> Result<Report, Failure> {
         // Translate before connecting, because a large file would block the connection's heartbeats.
         let password_file = self.password_file.as_deref();
         let acl_file = self.acl_file.as_deref();
@@ -103,19 +152,9 @@ impl Import {
         let of_users = passwords.problems.into_iter().map(|(line, reason)| (Some(line), reason)).chain(plan.problems);
         problems.extend(of_users.map(|(line, reason)| Problem::new(password_file, line, reason)));
         problems.extend(wanted.reports.into_iter().map(|it| Problem::new(acl_file, Some(it.line), it.reason)));
-        problems.sort();
-        let mut notes = wanted.notes;
-        notes.extend(plan.note.map(|message| acl::Note { lines: BTreeSet::new(), message }));
-        let report = Report { dry_run: self.dry_run, users: plan.users, roles: plan.roles, problems, notes };
-        self.output.print(&report, report_text)?;
-        let verb = if self.dry_run { "would be" } else { "was" };
-        match report.problems.len() as u64 {
-            0 => Ok(()),
-            count => Err(Failure::new(
-                Exit::Failed,
-                format!("{}; everything else {verb} imported", counted(count, "problem")),
-            )),
-        }
+        let of_acl = wanted.notes.into_iter().map(|it| Note { lines: it.lines, ..Note::new(it.message) });
+        let notes = of_acl.chain(plan.note.map(Note::new)).collect();
+        Ok(Report { users: plan.users, roles: plan.roles, problems, notes, ..Report::default() })
     }
 
     /// The names of `--user` and `--users-file`.
@@ -181,19 +220,23 @@ async fn apply(client: &Client, plan: &Plan) -> Result<(), Error> {
     Ok(())
 }
 
-fn report_text(report: &Report) -> String {
+fn report_text(report: &Report, has_users: bool) -> String {
     let problems = report.problems.iter().map(|it| match it.file.as_ref().zip(it.line) {
         Some((file, line)) => printable(&format!("{file}:{line}: {}", it.message)),
         None => printable(&it.message),
     });
     let notes = report.notes.iter().map(|it| match Vec::from_iter(it.lines.iter().map(usize::to_string)).join(", ") {
-        lines if lines.is_empty() => format!("note: {}", it.message),
+        lines if lines.is_empty() => printable(&format!("note: {}", it.message)),
         lines => format!("note: {} (ACL lines: {lines})", it.message),
     });
-    let counts = [("users", report.users), ("roles", report.roles)].map(|(kind, counts)| {
+    let remotes = report.remotes.iter().flatten().filter(|remote| !remote.exists).map(|remote| {
+        printable(&format!("start every server with: --remote '{}'", remote.settings.replace('\'', r"'\''")))
+    });
+    let counts = [("users", report.users), ("roles", report.roles)].into_iter().filter(|_| has_users);
+    let counts = counts.chain(report.bridges.map(|counts| ("bridges", counts))).map(|(kind, counts)| {
         let Counts { created, updated, unchanged, skipped } = counts;
         format!("{kind}: {created} created, {updated} updated, {unchanged} unchanged, {skipped} skipped")
     });
     let dry_run = report.dry_run.then(|| "this was a dry run: nothing has changed".to_owned());
-    problems.chain(notes).chain(counts).chain(dry_run).collect::<Vec<_>>().join("\n")
+    problems.chain(notes).chain(remotes).chain(counts).chain(dry_run).collect::<Vec<_>>().join("\n")
 }

@@ -88,6 +88,7 @@ struct RestoreReport {
     credentials: CredentialCounts,
     credentials_revoked: bool,
     paused: bool,
+    paused_bridges: u64,
     overdue: Overdue,
 }
 
@@ -113,6 +114,13 @@ impl RestoreReport {
         if self.paused {
             text.push_str("Schedules, deliveries and expiry are paused until you run `restante resume`.\n");
             text.push_str("The pause needs servers of 0.3 or newer. To go back to 0.2, restore without --paused.\n");
+        }
+        if self.paused_bridges > 0 {
+            text.push_str(&format!(
+                "The cluster has {}. Bridges start paused, so that a copy cannot touch the original's remotes.\n\
+                 If this cluster replaces the original, run `restante bridge resume` for each in `restante bridge list`.\n",
+                counted(self.paused_bridges, "bridge")
+            ));
         }
         text
     }
@@ -201,6 +209,7 @@ impl Restore {
             credentials: contents.credentials,
             credentials_revoked: self.revoke_credentials,
             paused: new.is_paused,
+            paused_bridges: new.paused_bridges,
             overdue: new.overdue,
         })
     }
@@ -220,6 +229,7 @@ impl Restore {
             credentials: restored.credentials,
             credentials_revoked: self.revoke_credentials,
             paused: restored.new.is_paused,
+            paused_bridges: restored.new.paused_bridges,
             overdue: restored.new.overdue.clone(),
             backup: Source::Continuous(chosen.describe(restored)),
         })

@@ -2,6 +2,7 @@
 
 mod authentication;
 mod directory;
+pub mod fields;
 pub mod listeners;
 pub mod location;
 mod members;
@@ -10,6 +11,7 @@ mod object_store;
 mod proxy;
 mod quotas;
 pub mod reload;
+pub mod remotes;
 mod systemd;
 mod transport;
 
@@ -36,6 +38,7 @@ use self::mqtt::MqttArgs;
 use self::object_store::ObjectStoreArgs;
 use self::proxy::ProxyArgs;
 use self::reload::Reloader;
+use self::remotes::RemoteArgs;
 use self::transport::TransportArgs;
 use crate::commands::prepare::open_prepared;
 use crate::common::build::unoptimized_warning;
@@ -87,6 +90,8 @@ pub struct Serve {
     mqtt: MqttArgs,
     #[command(flatten)]
     object_store: ObjectStoreArgs,
+    #[command(flatten)]
+    remotes: RemoteArgs,
 
     /// This server's failure domain, such as a rack or an availability zone. The voters are spread over the zones
     #[arg(long, value_name = "LABEL", env = "RESTANTE_ZONE", value_parser = values::zone, help_heading = "Elections")]
@@ -330,6 +335,7 @@ impl Serve {
         self.transport.apply(&mut settings, self.mqtt.ports(), self.insecure)?;
         self.proxy.apply(&mut settings);
         self.mqtt.apply(&mut settings);
+        settings.remotes = self.remotes.settings()?;
         settings.zone.clone_from(&self.zone);
         settings.max_voters = self.voters;
         settings.voter_timeout = self.voter_timeout;
