@@ -151,6 +151,11 @@ export class JobExpiredError extends JobError {
   override name = "JobExpiredError";
 }
 
+/** A bridge has taken the job to another cluster. It may run there, but its result does not return. */
+export class JobForwardedError extends JobError {
+  override name = "JobForwardedError";
+}
+
 /** The queue has no record of how the job ended. It may have succeeded. */
 export class JobForgottenError extends JobError {
   override name = "JobForgottenError";

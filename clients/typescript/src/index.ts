@@ -16,6 +16,7 @@ export {
   JobExpiredError,
   JobFailedError,
   JobForgottenError,
+  JobForwardedError,
   JobPendingError,
   LeaseEndedError,
   LimitExceededError,

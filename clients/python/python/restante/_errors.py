@@ -132,6 +132,10 @@ class JobExpiredError(JobError):
     """The job's TTL ended before it was completed."""
 
 
+class JobForwardedError(JobError):
+    """A bridge has taken the job to another cluster. It may run there, but its result does not return."""
+
+
 class JobForgottenError(JobError):
     """The queue has no record of how the job ended. It may have succeeded."""
 
@@ -266,6 +270,8 @@ def job_error(queue: str, job: JobInfo, task: str | None = None) -> JobError:
         error = JobCancelledError(f"{subject} was cancelled")
     elif job.state == "expired":
         error = JobExpiredError(f"{subject} has expired")
+    elif job.state == "forwarded":
+        error = JobForwardedError(f"{subject} was forwarded by a bridge, and its result does not return")
     else:
         advice = "set or raise the queue's result_ttl, or its max_result_bytes if it drops its oldest results"
         error = JobForgottenError(f"{subject} has left no record; {advice}")

@@ -7,7 +7,18 @@ from typing import Literal, TypeAlias
 from ._types import ConsumerInfo, PauseTarget
 
 WaitReason: TypeAlias = Literal[
-    "no_consumer", "all_busy", "paused", "rate", "key", "group", "dependency", "retry", "full_target", "limit", "delay"
+    "no_consumer",
+    "all_busy",
+    "paused",
+    "rate",
+    "key",
+    "group",
+    "dependency",
+    "retry",
+    "full_target",
+    "limit",
+    "delay",
+    "bridge",
 ]
 """The closed list of reasons for which a message waits."""
 

@@ -29,6 +29,7 @@ JobState: TypeAlias = Literal[
     "dead_lettered",
     "cancelled",
     "expired",
+    "forwarded",
     "forgotten",
 ]
 """Where a job is, or how it ended.
@@ -36,10 +37,10 @@ JobState: TypeAlias = Literal[
 A `"waiting"` job waits for its dependencies, and a `"blocked"` one for an earlier job with its key, for the limit of
 its group, or for a pause of its task or group. A `"retrying"` one has failed or was postponed. An `"acked"` one has
 succeeded. A `"forgotten"` one has left no record: the queue has no `result_ttl`, that time is over, or the job was
-dropped, purged or redriven.
+dropped, purged or redriven. A bridge has taken a `"forwarded"` one to another cluster, and its result does not return.
 """
 
-ENDED_STATES: Final[tuple[JobState, ...]] = ("acked", "dead_lettered", "cancelled", "expired", "forgotten")
+ENDED_STATES: Final[tuple[JobState, ...]] = ("acked", "dead_lettered", "cancelled", "expired", "forwarded", "forgotten")
 
 Interruption: TypeAlias = Literal["lease_lost", "cancelled", "timed_out", "shutdown"]
 """Why a handler should stop. Unless the lease was lost, a worker keeps it until the handler has ended.
@@ -535,6 +536,7 @@ class Counters:
     replaced: int
     merged: int
     unroutable: int
+    forwarded: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -474,6 +474,237 @@ export interface components {
             /** @description Whether more follow. */
             more: boolean;
         };
+        /** @description A bridge of this cluster, or the end that another cluster's bridge has here. */
+        Bridge: {
+            /** @description The bridge's name. That of another cluster's bridge is followed by `@` and an id. */
+            name: string;
+            /** @description What it is doing. */
+            state: components["schemas"]["BridgeState"];
+            pause?: components["schemas"]["BridgePause"] | null;
+            wait?: components["schemas"]["BridgeWait"] | null;
+            /**
+             * Format: int64
+             * @description For how many milliseconds it has waited; 0 without a wait.
+             */
+            waiting_ms: number;
+            /** @description Whether it is being deleted, and so takes no new messages. */
+            deleting: boolean;
+            /** @description Whether it has yet to copy the last values that its topics had before it subscribed to them. */
+            copying: boolean;
+            source?: components["schemas"]["BridgeSourceStatus"] | null;
+            destination?: components["schemas"]["BridgeDestinationStatus"] | null;
+            /**
+             * Format: int64
+             * @description Number of messages in `dead_letter_queue`.
+             */
+            dead_letters: number;
+            /** @description The queue in this cluster for messages that can never pass. It exists once it has had one. */
+            dead_letter_queue: string;
+            /** @description The same queue at a remote cluster that has the source. `source.dead_letters` counts its messages. */
+            remote_dead_letter_queue?: string | null;
+            /** @description The latest incidents, oldest first. */
+            incidents: components["schemas"]["BridgeIncident"][];
+            definition?: components["schemas"]["BridgeDefinition"] | null;
+            reads?: components["schemas"]["BridgeFrom"] | null;
+            /** @description The name of its end at a remote cluster, or null if another cluster runs it. */
+            remote_end?: string | null;
+            /** @description The user whom it acts for, or null if it was made without authentication. */
+            owner?: string | null;
+        };
+        /**
+         * @description What a bridge carries, and where to. It has no address and no secret: those belong to the remote.
+         * @example {
+         *       "direction": "outbound",
+         *       "from": {
+         *         "topics": [
+         *           "sensors.>"
+         *         ]
+         *       },
+         *       "remote": "cloud",
+         *       "to": {
+         *         "prefix": "site1"
+         *       }
+         *     }
+         */
+        BridgeDefinition: {
+            /** @description The name of a remote from `GET /v1/remotes`. */
+            remote: string;
+            /** @description `outbound` if `from` is in this cluster, and `inbound` if it is at the remote. */
+            direction: components["schemas"]["BridgeDirection"];
+            /** @description The source. */
+            from: components["schemas"]["BridgeFrom"];
+            to?: components["schemas"]["BridgeTo"] | null;
+            /**
+             * Format: int64
+             * @description The size of the buffer in bytes. Defaults to the quota for inboxes in the source's cluster.
+             */
+            max_bytes?: number | null;
+            when_full?: components["schemas"]["BufferPolicy"] | null;
+            /** @description The client id at an MQTT broker. By default, it is derived from the bridge's name and id. */
+            client_id?: string | null;
+        };
+        /** @description What has become of a bridge's messages at its destination. The counters are totals since the creation of that end. */
+        BridgeDestinationStatus: {
+            /**
+             * Format: int64
+             * @description Messages that the destination has accepted.
+             */
+            accepted: number;
+            /**
+             * Format: int64
+             * @description Copies that subscribers have missed, because they were full or suspended.
+             */
+            skipped: number;
+            /**
+             * Format: int64
+             * @description Accepted messages that matched no subscription and no retained topic.
+             */
+            unroutable: number;
+            /**
+             * Format: int64
+             * @description The quota of messages per second of the destination's namespace, if it has one. The bridge slows down to it.
+             */
+            rate_quota?: number | null;
+        };
+        /**
+         * @description Which way a bridge carries messages. The cluster that defines it dials in both cases.
+         * @enum {string}
+         */
+        BridgeDirection: "outbound" | "inbound";
+        /** @description What a bridge reads. It has exactly one of these fields. */
+        BridgeFrom: {
+            /** @description Topic filters. What is published to matching topics enters the bridge's buffer. */
+            topics?: string[] | null;
+            /** @description A retained topic or family, which is copied from its oldest message on. */
+            retained?: string | null;
+            /** @description A queue, whose messages are moved. Its own consumers are served first. */
+            queue?: string | null;
+        };
+        /** @description A break in the sequence of a bridge's messages. */
+        BridgeIncident: {
+            /**
+             * Format: date-time
+             * @description When it was reported, in RFC 3339.
+             */
+            at: string;
+            /** @description What has happened. */
+            kind: components["schemas"]["BridgeIncidentKind"];
+            /**
+             * Format: int64
+             * @description An upper bound on the number of messages that are repeated, missing or read again.
+             */
+            messages: number;
+            /** @description The same as a sentence. */
+            text: string;
+        };
+        /**
+         * @description What a bridge has found when it compared its two ends.
+         * @enum {string}
+         */
+        BridgeIncidentKind: "source_reset" | "destination_lost" | "rewound" | "session_lost" | "unsubscribed";
+        /**
+         * @description Why a bridge is paused.
+         * @enum {string}
+         */
+        BridgePause: "requested" | "restored";
+        /** @description The messages that a bridge has yet to forward, and those that it never will. The counters are totals since its creation. */
+        BridgeSourceStatus: {
+            /**
+             * Format: int64
+             * @description Number of messages that the destination has not confirmed, including the ready ones of a source queue.
+             */
+            unsent: number;
+            /**
+             * Format: int64
+             * @description How many of them are in the buffer.
+             */
+            buffered: number;
+            /**
+             * Format: int64
+             * @description How long the oldest of them has waited in milliseconds, or null if there is none.
+             */
+            oldest_age_ms?: number | null;
+            /**
+             * Format: int64
+             * @description What they count against the limit, in bytes. For a queue, this and the limit are the queue's. For a retained topic, it is an estimate.
+             */
+            bytes: number;
+            /**
+             * Format: int64
+             * @description The limit, in bytes.
+             */
+            max_bytes: number;
+            /**
+             * Format: int64
+             * @description The milliseconds until messages are rejected or lost at the recent rates: 0 if the buffer is full, and null if it is not filling.
+             */
+            full_in_ms?: number | null;
+            /**
+             * Format: int64
+             * @description Messages that have left the buffer because the destination has them, or because they came from there.
+             */
+            forwarded: number;
+            /**
+             * Format: int64
+             * @description Messages that were dropped from the full buffer, purged from it, or removed from the retained topic before they were read.
+             */
+            dropped: number;
+            /**
+             * Format: int64
+             * @description Publishes that did not enter the buffer, because it was full or its owner lacked the permission.
+             */
+            skipped: number;
+            /**
+             * Format: int64
+             * @description Messages whose TTL ended in the buffer.
+             */
+            expired: number;
+            /**
+             * Format: int64
+             * @description Number of messages in the dead-letter queue of the source end.
+             */
+            dead_letters: number;
+        };
+        /**
+         * @description What a bridge is doing.
+         * @enum {string}
+         */
+        BridgeState: "running" | "waiting" | "paused" | "deleting" | "remote";
+        /** @description Where a bridge sends. Without `topic` and `queue`, each message keeps its topic, apart from the prefixes. */
+        BridgeTo: {
+            /** @description One topic for all messages. It excludes the other fields. */
+            topic?: string | null;
+            /** @description One queue for all messages. It excludes the other fields. */
+            queue?: string | null;
+            /** @description Levels to remove from the start of each topic. Every filter must start with them. */
+            strip_prefix?: string | null;
+            /** @description Levels to put before each topic. */
+            prefix?: string | null;
+        };
+        /** @description What keeps a bridge from forwarding. */
+        BridgeWait: {
+            /** @description The kind of obstacle. */
+            reason: components["schemas"]["BridgeWaitReason"];
+            /** @description What has failed, and on which side. It contains no secret. */
+            text: string;
+        };
+        /**
+         * @description Why a bridge cannot forward.
+         * @enum {string}
+         */
+        BridgeWaitReason: "starting" | "configuration" | "unreachable" | "login" | "permission" | "missing" | "full" | "quota" | "conflict";
+        /** @description A page of bridges. */
+        Bridges: {
+            /** @description The bridges, in name order. */
+            bridges: components["schemas"]["Bridge"][];
+            /** @description Whether more follow. Pass the last name as `after` to get them. */
+            more: boolean;
+        };
+        /**
+         * @description What happens to a publish while a bridge's buffer is full.
+         * @enum {string}
+         */
+        BufferPolicy: "reject" | "drop-oldest" | "drop-newest";
         /**
          * @description The kind of a presence change.
          * @enum {string}
@@ -2071,7 +2302,7 @@ export interface components {
          * @description Where a job is, or how it ended.
          * @enum {string}
          */
-        JobState: "delayed" | "ready" | "blocked" | "in_flight" | "retrying" | "acked" | "dead_lettered" | "cancelled" | "expired" | "forgotten" | "waiting";
+        JobState: "delayed" | "ready" | "blocked" | "in_flight" | "retrying" | "acked" | "dead_lettered" | "cancelled" | "expired" | "forgotten" | "waiting" | "forwarded";
         /** @description A page of a search. It can be short or empty, and still have a next. */
         Jobs: {
             /** @description The matching jobs, with 1 KiB of their payloads, and without their results and dependents. */
@@ -2305,6 +2536,11 @@ export interface components {
              * @description Publishes and dead letters that reached no inbox, queue or retained topic. Only the cluster's totals have any.
              */
             unroutable?: number;
+            /**
+             * Format: int64
+             * @description Messages of a queue that a bridge has taken.
+             */
+            forwarded?: number;
         };
         /**
          * @description The state of a message in a queue.
@@ -3974,6 +4210,27 @@ export interface components {
             /** @description Whether another page follows. */
             more: boolean;
         };
+        /** @description A remote that the caller may use. */
+        Remote: {
+            /** @description Its name. */
+            name: components["schemas"]["Name"];
+            /** @description Its protocol. */
+            kind: components["schemas"]["RemoteKind"];
+            /** @description The `host:port` of its servers. */
+            addresses: string[];
+            /** @description Whether connections to it use TLS. */
+            tls: boolean;
+        };
+        /**
+         * @description The protocol of a remote.
+         * @enum {string}
+         */
+        RemoteKind: "restante" | "mqtt";
+        /** @description The remotes that the caller may use. */
+        Remotes: {
+            /** @description The remotes, in name order. */
+            remotes: components["schemas"]["Remote"][];
+        };
         /** @description The result of a purge, a deletion or a cancellation. */
         Removed: {
             /**
@@ -4523,7 +4780,7 @@ export interface components {
         };
         /** @description A shared object with its owners, in words. */
         SharedObject: {
-            /** @description `subscription`, `binding`, `schedule`, `dead_letter_queue`, `dead_letter_exchange`, `exchange`, `queue` or `topic`. */
+            /** @description `subscription`, `binding`, `schedule`, `dead_letter_queue`, `dead_letter_exchange`, `exchange`, `queue`, `topic` or `bridge`. */
             kind: string;
             /** @description The object in words. */
             description: string;
@@ -5161,7 +5418,7 @@ export interface components {
          * @description The exact condition behind a reason, or else the state of a job that does not wait.
          * @enum {string}
          */
-        WaitCause: "no_consumer" | "declined" | "all_busy" | "prefetched" | "isolation" | "cluster_paused" | "queue_paused" | "jobs_paused" | "suspended" | "updating" | "rate_limit" | "ordering_key" | "unique_key" | "group_limit" | "dependency" | "unsent_dependencies" | "backoff" | "full_target" | "concurrency_limit" | "results_limit" | "delay" | "running" | "stopping" | "dead_lettered" | "cancelled" | "ended" | "hidden";
+        WaitCause: "no_consumer" | "declined" | "all_busy" | "prefetched" | "isolation" | "cluster_paused" | "queue_paused" | "jobs_paused" | "suspended" | "updating" | "rate_limit" | "ordering_key" | "unique_key" | "group_limit" | "dependency" | "unsent_dependencies" | "backoff" | "full_target" | "concurrency_limit" | "results_limit" | "delay" | "running" | "stopping" | "dead_lettered" | "cancelled" | "ended" | "hidden" | "bridge";
         /** @description How far the dependencies of a job have come. */
         WaitProgress: {
             /**
@@ -5193,7 +5450,7 @@ export interface components {
          * @description The closed list of reasons for which a message waits.
          * @enum {string}
          */
-        WaitReason: "no_consumer" | "all_busy" | "paused" | "rate" | "key" | "group" | "dependency" | "retry" | "full_target" | "limit" | "delay";
+        WaitReason: "no_consumer" | "all_busy" | "paused" | "rate" | "key" | "group" | "dependency" | "retry" | "full_target" | "limit" | "delay" | "bridge";
         /** @description The jobs that a job waits for. It enters its queue once all of them are sent and acked. */
         WaitRequest: {
             /** @description Different jobs that exist, and that the caller may read. They get the first positions. */

@@ -7,6 +7,7 @@ import {
   JobExpiredError,
   JobFailedError,
   JobForgottenError,
+  JobForwardedError,
   NotFoundError,
 } from "../errors.js";
 import { Content } from "../payload.js";
@@ -66,7 +67,7 @@ export function decodeJob(wire: Wire["Job"]): JobInfo {
 }
 
 export function hasFailed(state: JobState): boolean {
-  return state === "dead_lettered" || state === "cancelled" || state === "expired" || state === "forgotten";
+  return ["dead_lettered", "cancelled", "expired", "forwarded", "forgotten"].includes(state);
 }
 
 /** The error for a job that has ended without an ack. */
@@ -78,6 +79,8 @@ export function failureOf(job: JobInfo): JobError {
       return new JobCancelledError(`${nameOf(job)} was cancelled`, job);
     case "expired":
       return new JobExpiredError(`${nameOf(job)} has expired`, job);
+    case "forwarded":
+      return new JobForwardedError(`${nameOf(job)} was forwarded by a bridge, and its result does not return`, job);
     default:
       return new JobForgottenError(
         `there is no record of ${nameOf(job)}; set or raise the queue's resultTtlMs, or its maxResultBytes if it drops its oldest results`,

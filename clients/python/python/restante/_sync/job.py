@@ -246,6 +246,7 @@ class JobHandle(Handle):
             JobFailedError: The job was dead-lettered. The text has the start of its last error.
             JobCancelledError: It was cancelled.
             JobExpiredError: Its TTL has ended.
+            JobForwardedError: A bridge has taken it to another cluster.
             JobForgottenError: The queue has no record of its end.
             TimeoutError: It has not ended within `timeout`.
         """

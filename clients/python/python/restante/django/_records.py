@@ -33,7 +33,10 @@ _STATUSES = {
     "dead_lettered": TaskResultStatus.FAILED,
     "cancelled": TaskResultStatus.FAILED,
     "expired": TaskResultStatus.FAILED,
+    # Django has no final status for an unknown outcome, and would wait forever for any other.
+    "forwarded": TaskResultStatus.FAILED,
 }
+_ENDING_ERRORS = {"cancelled": "JobCancelledError", "expired": "JobExpiredError", "forwarded": "JobForwardedError"}
 
 
 class Record(pydantic.BaseModel):
@@ -106,7 +109,7 @@ class Record(pydantic.BaseModel):
         self.worker_ids = self._workers(job.attempts + has_started)
         if job.error is not None and job.attempts > 0:
             self.errors.setdefault(job.attempts, ("restante.JobFailedError", job.error))
-        if kind := {"cancelled": "JobCancelledError", "expired": "JobExpiredError"}.get(job.state):
+        if kind := _ENDING_ERRORS.get(job.state):
             self.errors[job.attempts + 1] = f"restante.{kind}", f"job {job.id} of queue {self.queue} is {job.state}"
         value = job.result.json() if job.result is not None and job.result.payload else None
         return self.result(task, backend, _STATUSES.get(job.state, TaskResultStatus.READY), job.ended_at, value)

@@ -85,6 +85,7 @@ class TaskHandle(Generic[R]):
             JobFailedError: It or a dependency was dead-lettered. The text and `job.error` have the start of the error.
             JobCancelledError: It was cancelled.
             JobExpiredError: Its TTL has ended.
+            JobForwardedError: A bridge has taken it to another cluster.
             JobForgottenError: The queue keeps no results, or no longer keeps this one.
             TimeoutError: It has not ended within `timeout`. The job is not affected.
             ValueError: The stored result does not fit the function's return annotation.
