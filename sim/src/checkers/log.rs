@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use restante_model::{Cause, Event, Response, Step, Stored};
+use restante_proto::bridge::{BridgeChange, is_end_name};
 use restante_proto::job::search::JobChange;
 use restante_proto::messaging::consumer::{Attach, Attached, ConsumerSource};
+use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::request::command::Command;
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::routing::{ConnectionId, RoutingChange, RoutingOutcome};
@@ -17,6 +19,7 @@ use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, ProducerId, RequestId, 
 
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{Action, History, Observation};
+use crate::plan::{HUB, SITE};
 
 /// The request ids of an MQTT connection count up from a random one, by less than this.
 const SESSION_REQUEST_IDS: u128 = 1 << 32;
@@ -133,8 +136,10 @@ pub(super) struct Grant<'a> {
 /// What the ledger holds.
 #[derive(Default)]
 pub(super) struct Log<'a> {
-    /// All commands but those of MQTT and AMQP connections, in order.
+    /// All commands but those of MQTT and AMQP connections and of the runners of bridges, in order.
     pub commands: Vec<Logged<'a>>,
+    /// The commands of those runners, in order.
+    pub bridges: Vec<Logged<'a>>,
     /// The commands of AMQP connections in order, by the names that their clients have given them.
     pub amqp: BTreeMap<String, Vec<Logged<'a>>>,
     /// All events in order, each with the first state that reflects it.
@@ -159,7 +164,9 @@ impl<'a> Log<'a> {
         let mut log = Self::default();
         let mut sessions = Sessions::default();
         let mut connections = Connections::default();
+        let mut runners = Runners::default();
         for (state, entry) in (1..).zip(&history.ledger) {
+            let sites = [SITE, HUB].map(|namespace| entry.state.namespace_id(namespace));
             for step in &entry.steps {
                 log.events.extend(step.events.iter().map(|event| (state, event)));
                 let Cause::Command(applied) = &step.cause else { continue };
@@ -180,7 +187,9 @@ impl<'a> Log<'a> {
                 if !matches!(logged.command, Command::AdvanceSchedule(_)) {
                     log.longest_run = log.longest_run.max(logged.command.id_count().into());
                 }
-                if !is_forged && let Some(name) = connections.claim(&logged) {
+                if !is_forged && sites.contains(&Some(actor.namespace)) && runners.claim(&logged) {
+                    log.bridges.push(logged);
+                } else if !is_forged && let Some(name) = connections.claim(&logged) {
                     log.amqp.entry(name).or_default().push(logged);
                 } else if is_forged || !sessions.claim(&logged) {
                     log.commands.push(logged);
@@ -256,6 +265,42 @@ impl Sessions {
             self.consumers.insert((attached.link.consumer, attached.link.epoch));
             self.producers.extend(attached.session.as_ref().map(|session| session.producer));
         }
+        is_claimed
+    }
+}
+
+/// The producers and the buffers of the runners of bridges.
+#[derive(Default)]
+struct Runners(BTreeSet<Id>);
+
+impl Runners {
+    /// Whether the next command in the namespaces with bridges is one that only a runner makes.
+    fn claim(&mut self, logged: &Logged<'_>) -> bool {
+        let is_claimed = match &logged.command {
+            Command::Operate { operation, .. } => match operation {
+                Operation::Bridge { change, .. } => !matches!(
+                    **change,
+                    BridgeChange::Put(_) | BridgeChange::SetPaused(_) | BridgeChange::Delete { force: false }
+                ),
+                // The dead letters of a retained topic are anonymous.
+                Operation::OpenProducer { name } => is_end_name(name) || name.as_str() == ANONYMOUS,
+                Operation::CloseProducer { producer } => self.0.contains(producer),
+                Operation::CreateQueue { queue: name, .. } | Operation::NackInbox { client: name, .. } => {
+                    is_end_name(name)
+                }
+                _ => false,
+            },
+            Command::Attach(Attach { name, .. }) => is_end_name(name),
+            Command::Send { producer: id, .. }
+            | Command::SendBatch { producer: id, .. }
+            | Command::SendWithOptions { producer: id, .. }
+            | Command::DenySends { producer: id, .. }
+            | Command::Ack { registration: id, .. }
+            | Command::Detach { consumer: id, .. } => self.0.contains(id),
+            _ => false,
+        };
+        let created = logged.opened_producer().or(logged.attached().map(|it| it.link.consumer));
+        self.0.extend(created.filter(|_| is_claimed));
         is_claimed
     }
 }

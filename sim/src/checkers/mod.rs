@@ -17,7 +17,7 @@ pub(crate) mod consensus;
 mod fixtures;
 pub(crate) mod limits;
 mod log;
-mod messages;
+pub(crate) mod messages;
 mod model;
 pub(crate) mod mqtt;
 mod oracle;
@@ -28,7 +28,7 @@ pub(crate) mod timing;
 use self::audit::Audit;
 use self::calls::{causes, queries, results};
 use self::limits::tenants;
-use self::messages::{deliveries, dependencies, end_to_end, leases, receipts, sends};
+use self::messages::{bridges, deliveries, dependencies, end_to_end, leases, receipts, sends};
 pub use self::oracle::oracle;
 use self::security::{authorized, gate};
 use self::timing::{outages, schedules, sessions};
@@ -53,6 +53,7 @@ pub fn check(history: &History, plan: &Plan) -> Vec<Violation> {
         outages::check,
         dependencies::check,
         leases::check,
+        bridges::check,
         sessions::check,
         queries::check_statuses,
         end_to_end::check_order,

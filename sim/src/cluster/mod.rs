@@ -8,6 +8,7 @@ mod decoder;
 mod operator;
 mod recovery;
 mod restore;
+mod two_sites;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +16,15 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::{Either, select};
 use rand::Rng as _;
+use rand::seq::SliceRandom as _;
 use restante_broker::{
-    AuthSettings, BatchLimits, ObjectStoreSettings, PasswordCost, PoolSizes, ServerError, Settings, hash_token,
+    AuthSettings, BatchLimits, ObjectStoreSettings, PasswordCost, PoolSizes, Remote, RemoteGrant, RemoteSecret,
+    ServerError, Settings, hash_token,
 };
 use restante_model::Model;
 use restante_object_format::RetryPolicy;
-use restante_proto::{Name, Quotas, ServerAddress};
+use restante_proto::bridge::RemoteKind;
+use restante_proto::{BadName, Name, Quotas, ServerAddress};
 use restante_runtime::event::{Resources, ServerSet};
 use restante_runtime::{BoxFuture, Disk};
 use restante_storage::{OpenError, is_message_segment, is_sorted_file};
@@ -29,11 +33,11 @@ use crate::env::disk::Drive;
 use crate::env::object_store::Objects;
 use crate::env::offline::OfflineRuntime;
 use crate::history::{Applied, Journal};
-use crate::plan::{Feature, Plan};
+use crate::plan::{Feature, HUB, Plan, SITE};
 use crate::rng::seeded_rng;
 use crate::scenario::{
     AdminQueue, ClientContext, ClusterView, ExitError, FrameDecoder, Oracle, Recovery, Restored, Scenario,
-    ServerContext, address,
+    ServerContext, address, addresses,
 };
 use crate::{checkers, workload};
 
@@ -50,12 +54,16 @@ const STORE_RETRY: RetryPolicy = RetryPolicy { timeout: Duration::from_millis(20
 pub struct Cluster;
 
 impl Scenario for Cluster {
+    fn variant(&self, plan: &Plan) -> Option<Box<dyn Scenario>> {
+        (plan.mix.two_sites > 0).then(|| Box::new(two_sites::TwoSites::default()) as _)
+    }
+
     fn oracle(&self, plan: &Plan, journal: &Journal) -> Box<dyn Oracle> {
         checkers::oracle(plan, journal)
     }
 
     fn server(&self, ctx: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
-        start_server(ctx)
+        Box::pin(async { serve(settings(&ctx.plan, &ctx.name, &ctx.cluster)?, ctx).await })
     }
 
     fn client(&self, ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
@@ -213,9 +221,8 @@ fn members(view: &ClusterView) -> impl Iterator<Item = &String> {
 }
 
 /// Runs one server process until it is shut down or fails.
-fn start_server(ctx: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
+fn serve(settings: Settings, ctx: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
     Box::pin(async move {
-        let settings = settings(&ctx.plan, &ctx.name, &ctx.cluster)?;
         let settings = Settings { max_feature_level: ctx.max_feature_level, ..settings };
         let ServerContext { host, shutdown, start: begin, retired, .. } = ctx;
         let stop = shutdown.clone();
@@ -243,7 +250,7 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
         .iter()
         .map(|server| Name::new(server).map(|name| ServerAddress { name, address: address(server) }))
         .collect();
-    let bad = |error: restante_proto::BadName| error.to_string();
+    let bad = |error: BadName| error.to_string();
     let mut settings = Settings::new(Name::new(name).map_err(bad)?, address(name), cluster.map_err(bad)?);
     if let Some(timeout) = &plan.election_timeout {
         settings.election_timeout = ((*timeout.start()).into(), (*timeout.end()).into());
@@ -297,6 +304,9 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
         settings.batch_limits.pools = PoolSizes::capped_at(workload::POOL_BYTES);
     }
     settings.auth = plan.has(Feature::Users).then(auth_settings);
+    if plan.has(Feature::Bridges) {
+        settings.remotes = vec![hub(plan, name).map_err(bad)?];
+    }
     settings.mqtt.topic_aliases = (seeded_rng(plan.seed, &format!("topic aliases of {name}")).next_u32() % 4) as u16;
     settings.scrub_period = Duration::from_millis(plan.mix.scrub_ms);
     settings.backup_idle_timeout = BACKUP_IDLE_TIMEOUT;
@@ -315,6 +325,19 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
         settings.quotas = Quotas { inbox_messages: 2, producer_max_in_flight: 3, ..settings.quotas };
     }
     Ok(settings)
+}
+
+/// The remote of [`Feature::Bridges`] on `server`: another namespace of the same cluster.
+fn hub(plan: &Plan, server: &str) -> Result<Remote, BadName> {
+    let mut all = Vec::from_iter(plan.server_hosts().iter().flat_map(|server| addresses(plan, server)));
+    all.shuffle(&mut seeded_rng(plan.seed, &format!("remote of {server}")));
+    Ok(Remote {
+        namespace: Some(Name::new(HUB)?),
+        secret: plan.has(Feature::Users).then(|| RemoteSecret::Value(workload::admin_token())),
+        allows_plaintext_credentials: true,
+        grants: vec![RemoteGrant { namespace: Name::new(SITE)?, user: None }],
+        ..Remote::new(Name::new(HUB)?, RemoteKind::Restante, all)
+    })
 }
 
 /// Authentication with the cheapest password hashes, which take no simulated time whatever they cost.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use restante_model::{Cause, Event, Removal, Role};
+use restante_proto::bridge::is_end_name;
 use restante_proto::messaging::session;
 use restante_proto::messaging::sharing::{Address, Recipients, is_filter};
 use restante_proto::queue::QueueSetting;
@@ -103,6 +104,7 @@ pub(super) fn has_occurred(feature: Feature, history: &History, succeeded: &[&Ca
             .flat_map(|it| &it.events)
             .any(|it| matches!(it, Event::Responded { result: Err(ErrorCode::ShareExceeded(_)), .. })),
         Feature::Amqp => seen(|it| matches!(it, Observation::Amqp(_, event) if event.message().is_some())),
+        Feature::Bridges => event(|it| matches!(it, Event::Stored { stored, .. } if is_end_name(&stored.message.from))),
         Feature::SlowConsumers => has_slow_consumer(history),
         Feature::Churn => seen(
             |it| matches!(it, Observation::Called(call) if matches!(call.action, Action::Close(_, Closing::Abrupt))),

@@ -34,6 +34,7 @@ const FOR_OWNER: Impossible = (&[Denied], "the state machine rejects another use
 const FILTERED: Impossible = (&[Denied], "it leaves out what the user may not see");
 const INFALLIBLE: Impossible = (&[Rejected], "it has no argument that can be wrong");
 const FOR_OPERATOR: Impossible = (&[Succeeded], "clients name no real server; faults change the membership");
+const FOR_RUNNER: Impossible = (&[Succeeded, Rejected, Denied], "only the runner of a bridge does it");
 const UNANSWERED: Impossible = (&[Succeeded, Denied], "its client records only whether it is malformed");
 
 macro_rules! operations {
@@ -70,6 +71,7 @@ operations! {
     Action::Send { to: Recipients::Topic(_), .. } => "publish";
     Action::Send { to: Recipients::Broadcast, .. } => "broadcast";
     Action::Send { to: Recipients::Exchange(_), .. } => "send to an exchange";
+    Action::Send { to: Recipients::Position(_), .. } => "advance a position", FOR_RUNNER;
     Action::Request { .. } => "request";
 
     Consume(Source::Inbox { .. }) => "consume an inbox";
@@ -138,6 +140,7 @@ operations! {
     Operate(Op::ReadClock) => "read clock", FOR_ANYONE, INFALLIBLE;
     Operate(Op::TakeDigest) => "take digest";
     Operate(Op::Routing { .. }) => "change routing";
+    Operate(Op::Bridge { .. }) => "change bridge";
     Operate(Op::Resume) => "resume";
     Operate(Op::Membership(_)) => "membership", FOR_OPERATOR;
 
@@ -175,6 +178,10 @@ operations! {
     Query { query: Q::Why(WhySubject::Queue(_)), .. } => "explain a queue";
     Query { query: Q::Why(WhySubject::Job(_)), .. } => "explain a job";
     Query { query: Q::Why(WhySubject::Inbox(_)), .. } => "explain an inbox";
+    Query { query: Q::Why(WhySubject::Bridge(_)), .. } => "explain a bridge";
+    Query { query: Q::Bridge(_), .. } => "query bridge";
+    Query { query: Q::Bridges { .. }, .. } => "query bridges", FILTERED, INFALLIBLE;
+    Query { query: Q::Remotes, .. } => "query remotes", FILTERED, INFALLIBLE;
     Query { query: Q::Workers { .. }, .. } => "query workers", FILTERED, INFALLIBLE;
     Query { query: Q::Schedules { .. }, .. } => "query schedules", FILTERED, INFALLIBLE;
     Query { query: Q::Schedule(_), .. } => "query schedule", FILTERED;

@@ -114,6 +114,7 @@ fn recipients(to: &Recipients) -> String {
         Recipients::Job(job) => fields(job),
         Recipients::Broadcast => "all clients".to_owned(),
         Recipients::AckAndSend(request) => brief(request),
+        Recipients::Position(advance) => brief(advance),
     }
 }
 

@@ -16,9 +16,9 @@ pub struct Decided {
     pub server: String,
     /// The server's monotonic clock.
     pub local_ms: u64,
-    /// The client's address, which is a key of [`History::sockets`](super::History::sockets).
+    /// The client's address, which is a key of [`History::sockets`](super::History::sockets) unless the client is in the server's process.
     pub remote: String,
-    /// The connection that has opened the socket, unless that was the operator or a probe.
+    /// The connection that has opened the socket, unless that was the operator, a probe or the runner of a bridge.
     pub connection: Option<CallId>,
     /// The address of the client whose connection was evicted for this one.
     pub evicted: Option<String>,

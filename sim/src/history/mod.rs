@@ -187,7 +187,8 @@ impl Journal {
         let server = host.to_string();
         match event {
             E::Gate { remote, decision } => {
-                let owner = context::expect(|run| run.socket_records.borrow()[remote].owner);
+                // The runner of a bridge has no socket to its own server.
+                let owner = context::expect(|run| run.socket_records.borrow().get(remote)?.owner);
                 let (decision, _) = restante_proto::wire::frame::decode(decision).expect("a server has encoded it");
                 let remote = remote.clone();
                 let connection = owner.map(CallId);

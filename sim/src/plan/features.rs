@@ -1,11 +1,21 @@
 //! The features and protocols that a plan switches on, each independently of the others.
 
+use restante_proto::bridge::Direction;
 use strum::{Display, VariantArray};
 
 /// The name of the namespace, and of the user, that takes all it can in [`Feature::GreedyTenant`].
 pub(crate) const GREEDY: &str = "greedy";
 /// The name of the namespace or user whose service must go on beside it.
 pub(crate) const MODEST: &str = "modest";
+/// The namespace that defines the bridges of [`Feature::Bridges`].
+pub(crate) const SITE: &str = "site";
+/// The name of their remote, and of the namespace that it leads to.
+pub(crate) const HUB: &str = "hub";
+
+/// The namespaces of the source and of the destination of a bridge.
+pub(crate) fn ends_of(direction: Direction) -> (&'static str, &'static str) {
+    if direction == Direction::Outbound { (SITE, HUB) } else { (HUB, SITE) }
+}
 
 /// A group of operations, options or client behaviours that the workload draws only if it is on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display, VariantArray)]
@@ -85,6 +95,8 @@ pub enum Feature {
     GreedyTenant,
     /// An AMQP application beside each client, and exchanges, bindings and declared queues.
     Amqp,
+    /// Bridges between two namespaces of their own, whose leader dials the cluster as their remote.
+    Bridges,
 }
 
 /// The queues and routes of a typical application. Random operations rarely build one in a few seconds.

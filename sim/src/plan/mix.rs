@@ -49,6 +49,8 @@ mix! {
     relays = 0, 0..=1;
     /// If 1, roles also have denies, fallbacks, MQTT patterns, `${client_id}`, `keep sessions` and `silence denials`.
     acls = 0, 0..=1;
+    /// If 1, the two servers are separate clusters with bridges between them, and one of them is restored or rolled back.
+    two_sites = 0, 0..=1;
     /// Percentage of connections with unusual settings: small in-flight limits, small buffers, short timeouts.
     odd_settings = 0, 0..=100;
     /// Sends per thousand with a payload near the maximum size.

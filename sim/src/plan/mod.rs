@@ -48,7 +48,7 @@ pub use self::fault::{
     NetworkFault, Operation, Rate, Selector, StoreFault,
 };
 pub use self::features::{Feature, Protocol, Topology};
-pub(crate) use self::features::{GREEDY, MODEST};
+pub(crate) use self::features::{GREEDY, HUB, MODEST, SITE, ends_of};
 pub use self::mix::Mix;
 pub(crate) use self::neighbour::BYSTANDER;
 pub use self::neighbour::{Neighbour, Shared, Trouble};

@@ -94,6 +94,8 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome 
 
 /// Like [`run`], but takes every overdue wait for a slow one.
 fn run_once(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome {
+    let variant = scenario.variant(plan);
+    let scenario = variant.as_deref().unwrap_or(scenario);
     let installed = Context::install(plan, Trace::new(lines));
     let _runtime = restante_runtime::install(&SimRuntime);
     let context = &installed.0;

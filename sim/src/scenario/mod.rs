@@ -53,6 +53,12 @@ pub trait Scenario {
         Plan::from_seed(seed)
     }
 
+    /// The scenario that runs `plan` instead of this one, if there is such a scenario.
+    fn variant(&self, plan: &Plan) -> Option<Box<dyn Scenario>> {
+        let _ = plan;
+        None
+    }
+
     /// Runs one server process until the runner stops it. An unrequested exit fails the run, unless an injected disk
     /// error caused it; the runner then restarts the server.
     fn server(&self, context: ServerContext) -> BoxFuture<'static, Result<(), ExitError>>;

@@ -9,6 +9,7 @@
 //! `bystander`.
 
 mod amqp;
+mod bridges;
 mod bystander;
 mod connection;
 mod consumer;
@@ -27,6 +28,7 @@ use std::time::Duration;
 use restante_proto::Name;
 use restante_proto::security::auth::{Credentials, DEFAULT_NAMESPACE, Secret};
 
+use self::bridges::BridgeApplication;
 pub(crate) use self::probes::POOL_BYTES;
 pub(crate) use self::setup::wait_for_admin_token;
 use self::task::Task;
@@ -40,6 +42,9 @@ pub async fn run(ctx: ClientContext) {
     wait_for_admin_token(&ctx.plan, &ctx.journal).await;
     let mut task = Task::main(ctx);
     task.set_up().await;
+    if task.runs_bridges() {
+        task.spawn(|task| BridgeApplication::new(task).run());
+    }
     if task.client.index == 0 && task.uses(Feature::Queries, 0.5) {
         task.spawn(Task::watch_readiness);
     }

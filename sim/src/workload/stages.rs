@@ -15,6 +15,7 @@ use restante_proto::security::auth::DEFAULT_NAMESPACE;
 use restante_proto::{FeatureLevel, Name, NamespaceId, Offset, Quotas, limits};
 use restante_runtime as runtime;
 
+use super::bridges::BridgeApplication;
 use super::connection::Connection;
 use super::task::{POLL_INTERVAL, Task, until};
 use super::{admin_login, is_mqtt, name};
@@ -48,6 +49,11 @@ impl Task {
                 self.spawn(Self::prove_amqp);
             }
             self.catch_up().await;
+            match stage {
+                Stage::Heal if self.runs_bridges() => BridgeApplication::new(self.fork()).drain().await,
+                Stage::Service if self.runs_bridges() => BridgeApplication::new(self.fork()).finish().await,
+                _ => {}
+            }
             if stage == Stage::Heal && self.plan().mix.idle_period_ms > 0 {
                 self.stop_schedules().await;
                 self.lift_queue_limits(|queue| !queue.messages.is_empty()).await;

@@ -116,6 +116,11 @@ impl Task {
             && !(self.client.runs_amqp.load(Relaxed) && self.client.ctx.stages.have_reached(Stage::Heal))
     }
 
+    /// Whether this client has the application with bridges.
+    pub fn runs_bridges(&self) -> bool {
+        self.client.index == 0 && self.plan().has(Feature::Bridges)
+    }
+
     pub fn plan(&self) -> &Plan {
         &self.client.ctx.plan
     }

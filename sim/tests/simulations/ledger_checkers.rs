@@ -1,11 +1,11 @@
-//! The checkers `leases` and `sessions` reject a passing history once its ledger is corrupted.
+//! The checkers `leases`, `sessions` and `bridges` reject a passing history once its ledger is corrupted.
 
 use std::sync::Arc;
 
 use restante_model::{Ending, Event, SessionEvent, Stop, Stored};
 use restante_proto::queue::controls::PauseTarget;
 use restante_proto::queue::{QueueSettings, RateLimit};
-use restante_proto::{Name, Offset, Sequence};
+use restante_proto::{Name, Offset, SendOutcome, SendRejection, Sequence};
 use restante_sim::checkers::check;
 use restante_sim::history::Applied;
 
@@ -148,4 +148,32 @@ fn sessions_and_wills_wait_for_their_time() {
         }),
     ];
     rejects(plan, corruptions);
+}
+
+#[test]
+fn bridges_rejects_lost_repeated_changed_and_circling_messages() {
+    rejects(
+        "servers a\nclients 1\nfeatures bridges\noperations 0\ntick 5ms\nduration 3s",
+        &[
+            ("the source of a bridge has freed a message that the destination lacks", |entry| {
+                for event in events(entry) {
+                    if let Event::Sent { result, .. } = event {
+                        *result = Ok(SendOutcome::Rejected(SendRejection::QueueFull));
+                    }
+                }
+            }),
+            ("a bridge has forwarded a message twice", |entry| {
+                entry.steps.iter_mut().for_each(|step| step.events.retain(|it| !matches!(it, Event::Stored { .. })));
+            }),
+            ("a bridge has changed a message", |entry| {
+                change_arrivals(entry, |_, stored| Arc::make_mut(&mut stored.message).priority = 9);
+            }),
+            ("a message has returned to the site that it came from", |entry| {
+                change_arrivals(entry, |_, it| Arc::make_mut(&mut it.message).from = Name::new("$bridge/x").unwrap());
+            }),
+            ("a bridge has not forwarded what is left of a TTL", |entry| {
+                change_arrivals(entry, |_, stored| Arc::make_mut(&mut stored.message).expires = None);
+            }),
+        ],
+    );
 }

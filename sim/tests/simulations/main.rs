@@ -5,6 +5,7 @@
 
 mod amqp_checker;
 mod backup;
+mod bridges;
 mod bystanders;
 mod checkers;
 mod cluster;

@@ -1,5 +1,6 @@
 //! Checks the path of a message from its send to its delivery and its receipt.
 
+pub(crate) mod bridges;
 pub(super) mod deliveries;
 pub(super) mod dependencies;
 pub(super) mod end_to_end;

@@ -47,7 +47,7 @@ pub(in crate::checkers) fn sender_of<'a>(audit: &Audit<'a>, record: &Record<'a>)
 /// One send in the log that has an outcome: a message, or an ack-and-send.
 pub(in crate::checkers) struct Sent<'a> {
     pub logged: &'a Logged<'a>,
-    producer: ProducerId,
+    pub producer: ProducerId,
     pub to: Target<'a>,
     pub options: SendOptions,
     pub content: Bytes,

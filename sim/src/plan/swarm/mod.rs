@@ -41,6 +41,7 @@ const STEPS: &[Step] = &[
     ("workload", [1.0, 1.0], workload),
     ("amqp", [0.25, 0.0], |plan, _| _ = plan.features.insert(Feature::Amqp)),
     ("focus", [0.0, 1.0], focus::features),
+    ("bridges", [0.3, 0.1], |plan, _| _ = plan.features.insert(Feature::Bridges)),
     ("topology", [0.3, 0.7], focus::topology),
     ("overlaps", [0.5, 0.0], |plan, _| plan.mix.overlaps = 1),
     ("deploys", [0.6, 0.6], |plan, _| plan.mix.deploys = 1),

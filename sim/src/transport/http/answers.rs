@@ -102,6 +102,9 @@ fn translate(query: &Query, json: &Value) -> Decoded<Value> {
         Query::LastValues { .. } => json!({ "LastValues": page(json, "entries", same)? }),
         Query::LastValue(_) => json!("LastValue"),
         Query::Routing(_) => json!({ "Routing": super::dry_run::answer(json)? }),
+        Query::Bridge(_) | Query::Bridges { .. } | Query::Remotes => {
+            unreachable!("the routes of bridges are not simulated")
+        }
         Query::Totals => json!({ "Totals": json }),
         Query::Quotas => json!({ "Quotas": json }),
         Query::Usage(query) => json!({ "Usage": super::usage::answer(query, json)? }),

@@ -94,7 +94,11 @@ pub(super) fn address(to: &Recipients) -> Option<Address> {
         Recipients::Queue(name) => Some(Address::Queue(name)),
         Recipients::Topic(name) => Some(Address::Topic(name)),
         Recipients::Broadcast => Some(Address::Broadcast),
-        Recipients::Clients(_) | Recipients::AckAndSend(_) | Recipients::Job(_) | Recipients::Exchange(_) => None,
+        Recipients::Clients(_)
+        | Recipients::AckAndSend(_)
+        | Recipients::Job(_)
+        | Recipients::Exchange(_)
+        | Recipients::Position(_) => None,
     }
 }
 

@@ -232,7 +232,13 @@ pub(super) fn request(operation: &Operation, is_terse: bool) -> Option<Request> 
         Membership(MembershipChange::RemoveServer { server, force }) => removal(server, *force),
         Membership(MembershipChange::SetDrained { server, drained }) => drain(server, *drained),
         Resume => route!("POST /v1/resume"),
-        Purge(Address::Broadcast) | AssignServer { .. } | ReadClock | TakeDigest | Membership(_) | Routing { .. } => {
+        Purge(Address::Broadcast)
+        | AssignServer { .. }
+        | ReadClock
+        | TakeDigest
+        | Membership(_)
+        | Routing { .. }
+        | Bridge { .. } => {
             return None;
         }
     })

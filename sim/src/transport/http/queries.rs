@@ -139,7 +139,7 @@ pub(super) fn request(query: &Query, is_terse: bool) -> Option<Request> {
             .query(page(json!(after), limit)),
         LastValue(topic) => route!("GET /v1/mqtt/retained/{topic}", topic),
         Routing(query) if let RoutingQuery::DryRun(request) = &**query => super::dry_run::request(request)?,
-        Routing(_) => return None,
+        Routing(_) | Bridge(_) | Bridges { .. } | Remotes | Why(WhySubject::Bridge(_)) => return None,
         Totals => route!("GET /v1/totals"),
         Quotas => route!("GET /v1/quotas"),
         Usage(query) => super::usage::request(query),

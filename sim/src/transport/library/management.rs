@@ -249,6 +249,10 @@ pub(super) async fn query(client: &Client, query: Query, wait: Duration) -> Resu
         Why(WhySubject::Queue(queue)) => Answer::Why(client.queue(&queue).why().await?),
         Why(WhySubject::Job(job)) => Answer::Why(client.queue(&job.queue).job(job.id).why().await?),
         Why(WhySubject::Inbox(name)) => Answer::Why(client.why_inbox(&name).await?),
+        Why(WhySubject::Bridge(name)) => Answer::Why(client.bridge(&name).why().await?),
+        Bridge(name) => Answer::Bridge(client.bridge(&name).info().await?.into()),
+        Bridges { after: None, limit: ALL } => Answer::Bridges(page(client.bridges().await?)),
+        Remotes => Answer::Remotes(client.remotes().await?),
         Workers { after: None, limit: ALL } => {
             let all = client.workers().await?;
             Answer::Workers { consumers: page(all.consumers), pollers: all.pollers }

@@ -113,6 +113,7 @@ pub(super) fn publish(to: &Recipients, message: &Message) -> Option<Publish> {
         | Recipients::Broadcast
         | Recipients::AckAndSend(_)
         | Recipients::Job(_)
+        | Recipients::Position(_)
         | Recipients::Exchange(_) => return None,
     };
     let topic = topic_of(&address).filter(|topic| address_of(topic).as_ref() == Some(&address))?;

@@ -10,7 +10,8 @@ use restante_proto::{ConsumerId, Id, Name};
 
 use super::Draw;
 use super::messages::GROUPS;
-use crate::plan::Feature::{Dependencies, MessageGroups, Ordering, Tasks};
+use super::operations::ABSENT_BRIDGE;
+use crate::plan::Feature::{Bridges, Dependencies, MessageGroups, Ordering, Tasks};
 use crate::workload::name;
 
 /// The task that a queue's setting gives to the jobs that name none.
@@ -88,6 +89,7 @@ impl Draw<'_> {
 
     pub(super) fn why_subject(&mut self) -> WhySubject {
         variant!(self, WhySubject {
+            self.on(Bridges) => Bridge(name(ABSENT_BRIDGE)),
             4 => Queue(self.with_backlog(Role::Queue)),
             3 => Job(self.job_ref()),
             1 => Inbox(self.with_backlog(Role::Client)),

@@ -42,7 +42,7 @@ const HEADERS: [(&str, &str); 17] = [
 
 impl Draw<'_> {
     pub(super) fn recipients(&mut self, is_mqtt: bool) -> Recipients {
-        #[expect(unreachable_code, reason = "an ack-and-send is drawn as a `Settle`")]
+        #[expect(unreachable_code, reason = "an ack-and-send is drawn as a `Settle`, and only a bridge has a position")]
         let recipients = variant!(self, Recipients {
             6 => Client(self.client()),
             2 * self.on(Multicast) => Clients(if self.is_odd() { vec![] } else { self.several(1..=4, Self::client) }),
@@ -52,6 +52,7 @@ impl Draw<'_> {
             6 * self.on_queues() * self.on(Dependencies) => Job(self.job_target()),
             5 * self.on_routing() => Exchange(self.published_exchange()),
             0 => AckAndSend(unreachable!()),
+            0 => Position(unreachable!()),
         });
         recipients
     }

@@ -1,6 +1,7 @@
 //! Operations, and the settings that they change.
 
 use restante_model::{Destination, Role};
+use restante_proto::bridge::BridgeChange;
 use restante_proto::limits::quota::ClusterQuota;
 use restante_proto::messaging::retention::Retention;
 use restante_proto::messaging::sharing::{Address, InboxSettings, Overflow, WhenFull};
@@ -17,6 +18,9 @@ use crate::plan::Feature::{
     Queues, Quotas, Retries, Schedules, StaleHandles, Tasks, Topics, Users,
 };
 use crate::workload::name;
+
+/// The bridge that drawn calls name. Those that exist are in namespaces of their own, so it only shows rejections and denials.
+pub(super) const ABSENT_BRIDGE: &str = "up";
 
 fn has_dead_letters(queue: &Destination) -> bool {
     queue.messages.values().any(|stored| stored.history.dead_letter.is_some())
@@ -138,6 +142,7 @@ impl Draw<'_> {
             self.on(Queries) => ReadClock,
             3 * self.on(Queries) => TakeDigest,
             3 * self.on(Queries) => Resume,
+            3 * self.on(Feature::Bridges) => Bridge { name: name(ABSENT_BRIDGE), change: BridgeChange::SetPaused(true).into() },
             30 * self.on(Feature::Amqp) => Routing { connection: None, change: self.routing_change(None).into() },
             self.on(Users) => Membership(self.membership_change()),
         })

@@ -18,6 +18,7 @@ use restante_proto::{Name, Offset, limits};
 
 use super::Draw;
 use super::messages::KEYS;
+use super::operations::ABSENT_BRIDGE;
 use crate::plan::Feature::{self, AccessChanges, Delays, Jobs, Namespaces, Ordering, Retention, Schedules, Users};
 use crate::workload::name;
 
@@ -93,6 +94,9 @@ impl Draw<'_> {
                 limit,
             },
             12 * self.on(Feature::Amqp) => Routing(self.routing_query(limit).into()),
+            2 * self.on(Feature::Bridges) => Bridge(name(ABSENT_BRIDGE)),
+            self.on(Feature::Bridges) => Bridges { after: None, limit },
+            self.on(Feature::Bridges) => Remotes,
             1 => Totals,
             3 * (self.on(Users) + self.on(AccessChanges) + self.on(Namespaces)) => Access(self.access_query(limit)),
             4 => Overview(self.overview(limit)),
@@ -207,6 +211,9 @@ impl Draw<'_> {
             => History { subject: Subject::Namespace, points: 1 },
             => NamespaceStatus,
             query in self.every_routing_query(limit) => Routing(query.into()),
+            _ in 0..self.on(Feature::Bridges) => Bridge(name(ABSENT_BRIDGE)),
+            _ in 0..self.on(Feature::Bridges) => Bridges { after: None, limit },
+            _ in 0..self.on(Feature::Bridges) => Remotes,
             => Quotas,
             => Totals,
         }
