@@ -4,6 +4,7 @@
 //! `cargo test --profile checked --test processes corruption`.
 #![expect(clippy::disallowed_methods, reason = "these tests observe real processes in real time")]
 
+mod bridges;
 mod cli;
 mod client;
 mod cluster;

@@ -265,11 +265,19 @@ def install_mosquitto(bridge):
 def prepare_restante():
     run(block("restante init"))
     append("restante-cluster/servers/a/restante.toml", block("[[listener]]").replace("0.0.0.0", NEW))
-    start("restante", block("restante serve"), (NEW, 8080))
+    serve = block("restante serve")
+    start("restante", serve, (NEW, 8080))
     wait_until("the cluster is up", lambda: succeeds("restante user list"))
     run(block("--dry-run"))
     expect("the dry run has created a user", succeeds("restante user show fleet"), False)
     run(block("restante mqtt import"))
+    expect("the first import of the bridges has succeeded", succeeds(block("--config-file")), False)
+    remote = "--remote 'name=cloud,url=mqtt://cloud.example.com:1883'"
+    expect("the import has printed the remote", remote in Path("commands.log").read_text(), True)
+    append("restante-cluster/servers/a/restante.toml", block("[[remote]]"))
+    stop("restante")
+    start("restante", serve, (NEW, 8080))
+    wait_until("the cluster is up again", lambda: succeeds("restante user list"))
 
 
 def copy_retained(site):
@@ -288,9 +296,7 @@ def main():
     print(usage.splitlines()[0], flush=True)
     point_name_at(OLD)
     run("mount --bind hosts /etc/hosts")
-    bridge = block("connection cloud")
-    relay = ("relay", block("-c relay.conf"), ("127.0.0.1", 1884))
-    install_mosquitto(bridge)
+    install_mosquitto(block("connection cloud"))
     site = Site()
     site.await_clients(OLD)
     store_stock(site.backend)
@@ -298,10 +304,8 @@ def main():
 
     prepare_restante()
     copy_retained(site)
-    run(block("role create relay"))
-    append("relay.conf", AS_ROOT + block("connection restante").replace("TOKEN", Path("relay.token").read_text().strip()) + bridge)
     stop("mosquitto")
-    start(*relay)
+    run(block("--connection cloud"))
     point_name_at(NEW)
     site.await_clients(NEW)
     run(block("user delete migration"))
@@ -309,13 +313,13 @@ def main():
     site.check("after")
     check_stock()
 
-    stop("relay")
+    run("restante bridge pause cloud-in; restante bridge pause cloud-out")
     site.devices[0].publish("sensors/plug.1/value", "waiting")
     site.cloud.publish("commands/plug.1", "waiting")
-    start(*relay)
+    run("restante bridge resume cloud-in; restante bridge resume cloud-out")
     site.cloud.receive("waiting")
     site.devices[0].receive("waiting")
-    print("ok     messages in both directions waited for the stopped relay", flush=True)
+    print("ok     messages in both directions waited for the paused bridges", flush=True)
 
 
 if __name__ == "__main__":

@@ -11,13 +11,12 @@ import contextlib
 import http.client
 import itertools
 import json
-import signal
 import subprocess
 import sys
 import time
 
 from harness import Cluster, Failure
-from network import Network, namespace
+from network import Network, namespace, run_cases
 
 SERVERS = ("a", "b", "c")
 CLIENT = "client"
@@ -279,22 +278,5 @@ def run(case):
         return f"{summary}; {len(cluster.acked)} acked sends are stored"
 
 
-def main(*names):
-    known = {case.__name__: case for case in CASES}
-    if unknown := [name for name in names if name not in known]:
-        sys.exit(f"unknown case {unknown[0]}: expected one of {', '.join(known)}")
-    # Exit through the `with` blocks, which stop the servers and delete the namespaces.
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda *_: sys.exit(1))
-    failures = 0
-    for name in names or known:
-        try:
-            print(f"ok     {name}: {run(known[name])}", flush=True)
-        except Failure as failure:
-            failures += 1
-            print(f"FAILED {name}: {failure}", *failure.__notes__, sep="\n", flush=True)
-    sys.exit(1 if failures else 0)
-
-
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    run_cases(CASES, run, sys.argv[1:])

@@ -5,7 +5,7 @@ import { after, afterEach, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import mqtt from "mqtt";
 import { TIMEOUT_MS, until } from "../../harness/harness.mjs";
-import { BASE, TOKEN, Window, api, call, cluster, eventually, start, stop } from "./support.mjs";
+import { BASE, TOKEN, Window, api, call, cluster, eventually, hub, start, stop } from "./support.mjs";
 import { Worker } from "./worker.mjs";
 
 const PASSWORD = "correct hörse";
@@ -545,7 +545,7 @@ test("a restricted user sees only what it may, until it is disabled", async () =
   await ann.logIn({ User: "ann", Password: PASSWORD });
   await ann.see("consume queue:audit");
   const links = await ann.page.getByRole("navigation", { name: "Main" }).getByRole("link").allTextContents();
-  assert.deepEqual(links, ["Overview", "Queues", "Jobs", "Workers", "Schedules", "Topics", "Clients", "AMQP", "MQTT", "Usage", "Quotas", "API reference"]);
+  assert.deepEqual(links, ["Overview", "Queues", "Jobs", "Workers", "Schedules", "Topics", "Clients", "AMQP", "MQTT", "Bridges", "Usage", "Quotas", "API reference"]);
   await ann.go("quotas", "Quotas");
   await ann.row("default").waitFor();
   await ann.go("queues", "Queues");
@@ -634,6 +634,46 @@ test("MQTT sessions and retained messages are browsed and deleted", async () => 
   assert.equal(await statusOf("mqtt/retained/home.hall.lamp"), 404);
 });
 
+test("a bridge is created, says why it waits, and is edited, paused and deleted", async () => {
+  await admin.go("bridges", "Bridges");
+  await admin.see(hub.servers[0], admin.row("Restante"));
+  const fields = { Name: "up", "Topic filters": "meters.>\nalarms", Target: "One queue", "Target topic or queue": "readings" };
+  await admin.click("Create bridge");
+  await admin.fill({ ...fields, "Buffer size": "1 MiB" });
+  await admin.capture("bridge-form");
+  await admin.confirm("Create bridge");
+  await send({ topic: "meters.1" }, numbered(1, 3));
+  await admin.see("Waiting: missing");
+  await admin.figure("Unsent", "3");
+  await admin.see("Create it on that side", why());
+  await admin.capture("bridge");
+
+  await hub.api("PUT", "/queues/all", {});
+  await admin.act("Edit", "Save", { "Target topic or queue": "all" });
+  await admin.figure("Unsent", "0");
+  assert.equal((await hub.api("GET", "/queues/all")).stats.ready, 3);
+  const { from, max_bytes } = (await api("GET", "bridges/up")).definition;
+  assert.deepEqual([from, max_bytes], [{ topics: ["meters.>", "alarms"] }, 2 ** 20]);
+
+  await api("PUT", "bridges/down", { remote: "hub", direction: "inbound", from: { topics: ["commands.>"] } });
+  await admin.go("bridges", "Bridges");
+  await admin.see("Running", admin.row("commands.>"));
+  await admin.click("Pause up");
+  await admin.see("Paused", admin.row("meters.>"));
+  await send({ topic: "alarms" }, numbered(1, 2));
+  await admin.capture("bridges");
+  await admin.go("bridges/up", "up");
+  await admin.act("Delete bridge", "Delete bridge");
+  await admin.see("Deleting: paused", admin.row("meters.>"));
+  await admin.go("bridges/up", "up");
+  await admin.click("Delete at once");
+  await admin.see(/restante bridge delete up@\w+ --force/, admin.dialog);
+  await admin.confirm("Delete and drop 2 messages");
+  await admin.go("bridges/down", "down");
+  await admin.act("Delete bridge", "Delete bridge");
+  await admin.see("No bridges");
+});
+
 test("a declared queue shows its policy, the sources of its arguments and those that it ignores", async () => {
   await api("PUT", "../api/policies/%2F/keep", { pattern: "^declared$", definition: { "max-length": 500 } });
   await api("PUT", "queues/declared/declaration", { arguments: { "x-queue-type": "quorum", "x-queue-mode": "lazy" } });
@@ -649,6 +689,7 @@ test("no page is wider than a phone, whatever the names are", async () => {
   const { outcomes } = await send({ queue: HOSTILE }, [HOSTILE], { key: HOSTILE, group: HOSTILE, headers: { task: HOSTILE } });
   await api("PUT", `queues/${hostile}/pauses?group=${hostile}`);
   await api("PUT", `schedules/${hostile}`, { cron: "0 0 29 2 *", to: { queue: HOSTILE }, payload: HOSTILE });
+  await api("PUT", "bridges/wide", { remote: "hub", direction: "inbound", from: { queue: HOSTILE }, to: { queue: HOSTILE } });
   await api("PUT", `exchanges/${hostile}`, { type: "direct" });
   await api("POST", "bindings", { source: HOSTILE, target: HOSTILE, key: HOSTILE });
   const tabs = (kind, name, title, ids) => ids.map((id) => [`${kind}/${name}/${id}`, title]);
@@ -668,6 +709,8 @@ test("no page is wider than a phone, whatever the names are", async () => {
     ["connections", "AMQP"],
     ["mqtt", "MQTT"],
     ["mqtt/retained", "MQTT"],
+    ["bridges", "Bridges"],
+    ["bridges/wide", "wide"],
     ["servers", "Servers"],
     ["usage", "Usage"],
     ["quotas", "Quotas"],

@@ -12,16 +12,21 @@ export const BASE = `${PROXY_URL}/mq/`;
 export const TOKEN = readFileSync(`${WORK}/cluster/admin.toml`, "utf8").match(/rst_\w+/)[0];
 
 export const cluster = new Cluster({ servers: SERVERS.split(","), basePath: "/mq", token: TOKEN });
+/** The remote of bridges. */
+export const hub = new Cluster({ names: ["hub"] });
 let browser;
 
 export async function start() {
-  await cluster.start((name) => ["--config", `${WORK}/cluster/servers/${name}/restante.toml`]);
+  await hub.start();
+  const remote = `name=hub,url=restante://${hub.servers[0]}`;
+  await cluster.start((name) => ["--config", `${WORK}/cluster/servers/${name}/restante.toml`, "--remote", remote]);
   browser = await chromium.launch({ executablePath: CHROMIUM });
 }
 
 export async function stop() {
   await browser?.close();
   await cluster.close();
+  await hub.close();
 }
 
 /** Waits until `read()` returns `expected`. */

@@ -2,6 +2,7 @@
 
 mod access;
 mod bench;
+mod bridges;
 mod chat;
 mod cluster;
 mod confirmation;

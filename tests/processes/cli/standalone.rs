@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use crate::support::process::ClusterProcess;
 use crate::support::{Ran, free_ports, is_alive, restante, run, run_briefly, signal, wait_for};
 
-const COMMANDS: [&str; 34] = [
+const COMMANDS: [&str; 35] = [
     "why",
     "worker",
     "exchange",
@@ -28,6 +28,7 @@ const COMMANDS: [&str; 34] = [
     "delayed",
     "job",
     "schedule",
+    "bridge",
     "publish",
     "replay",
     "quota",
@@ -135,6 +136,10 @@ fn invalid_arguments_exit_with_2_and_a_reason() {
         (&["schedule", "create", "s", "--queue", "q", "--every", "10ms"], "not 10 ms"),
         (&["schedule", "create", "s", "--queue", "q", "--every", "1h", "--zone", "UTC"], "cannot be used with"),
         (&["schedule", "create", "s", "--topic", "t", "--every", "1h", "--overlap", "skip"], "needs a queue"),
+        (&["bridge", "create", "b", "--to", "hub"], "--from"),
+        (&["bridge", "create", "b", "--from", "a.>", "--to", "hub"], "expected topic:FILTER"),
+        (&["bridge", "create", "b", "--from", "topic:a"], "must name a remote"),
+        (&["bridge", "show", "a b"], "invalid name"),
         (&["queue", "set", "q"], "no setting was given"),
         (&["queue", "create", "q", "--max-attempts", "many"], "or use `none`"),
         (&["work", "q"], "<COMMAND>"),

@@ -2,6 +2,7 @@
 
 pub(super) mod api;
 pub(super) mod auth;
+pub(super) mod bridges;
 pub(super) mod inbox;
 mod incidents;
 mod jobs;

@@ -19,7 +19,7 @@ const A: usize = 0;
 const B: usize = 1;
 const C: usize = 2;
 
-fn copy_directory(from: &Path, to: &Path) {
+pub fn copy_directory(from: &Path, to: &Path) {
     run(Command::new("cp").arg("-a").arg(from).arg(to)).ok();
 }
 

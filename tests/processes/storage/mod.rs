@@ -5,7 +5,7 @@ mod data_directory;
 mod disk_faults;
 mod divergence;
 mod foreign_files;
-mod forks;
+pub mod forks;
 mod full_disk;
 mod released_data;
 mod space;

@@ -3,6 +3,7 @@
 //! To show that a message does not arrive, a test sends a later one and expects that first.
 
 mod applications;
+mod bridges;
 pub mod client;
 mod limits;
 mod names;

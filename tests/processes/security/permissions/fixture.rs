@@ -3,7 +3,7 @@
 use mqtt_proto::{QosPid, v5};
 use serde_json::{Value, json};
 
-use crate::http::auth::{admin_token, secured_cluster};
+use crate::http::auth::{admin_token, secured_cluster_with};
 use crate::protocols::mqtt::client::{Client, message, persistent, pid};
 use crate::support::Cluster;
 use crate::support::http::{Response, request};
@@ -44,7 +44,7 @@ fn text(value: &Value) -> String {
 
 impl Server {
     pub fn start() -> Self {
-        let cluster = secured_cluster(1).0;
+        let cluster = secured_cluster_with(1, &["--remote", "name=hub,url=restante://127.0.0.1:1,allow=default/*"]).0;
         let admin_token = admin_token().expose().to_owned();
         let mut server = Self { cluster, admin_token, tenant_token: String::new(), stranger_token: String::new() };
         server.admin("POST", "/v1/namespaces", json!({ "name": "tenant" }));
@@ -89,7 +89,7 @@ impl Server {
 /// A user, and a client, two queues and a retained topic with messages. The user has a producer for the client, a lease
 /// on the first queue and an open cursor. For administration there are a second user with a token, a role and a namespace.
 /// An MQTT device has a session, and has set the topic's last value. The administrator has a schedule for the first queue,
-/// and an exchange that is bound to the second.
+/// and an exchange that is bound to the second. The user has a paused bridge into the second queue.
 #[derive(Debug, Default)]
 pub struct Fixture {
     /// Ends every name, so that fixtures do not meet and no name is part of another.
@@ -169,6 +169,10 @@ impl Fixture {
         it.release =
             number(user(&it, "POST", "/v1/releases", json!({ "release": "{name}", "queues": ["{queue}"] })), "id");
         user(&it, "PUT", "/v1/queues/{queue}/subscriptions/{topic}", Value::Null);
+        let bridge =
+            json!({ "remote": "hub", "direction": "inbound", "from": { "queue": "q" }, "to": { "queue": "{target}" } });
+        user(&it, "PUT", "/v1/bridges/{bridge}", bridge);
+        user(&it, "POST", "/v1/bridges/{bridge}/pause", Value::Null);
         it.producer = number(user(&it, "POST", "/v1/producers", json!({ "client": "{name}" })), "producer");
         it.lease = text(&user(&it, "POST", "/v1/queues/{queue}/receive", Value::Null)["messages"][0]["lease"]);
         let opened = user(&it, "POST", "/v1/topics/{topic}/cursors/{cursor}/open", json!({ "start": "earliest" }));
@@ -195,6 +199,7 @@ impl Fixture {
             ("{filter}", "topic"),
             ("{cursor}", "cursor"),
             ("{schedule}", "schedule"),
+            ("{bridge}", "bridge"),
             ("{exchange}", "exchange"),
             ("{me}", "me"),
             ("{user}", "user"),
@@ -231,7 +236,9 @@ impl Fixture {
         let direct = direct.into_iter().flat_map(|on| ["send", "consume", "manage"].map(|action| (action, on)));
         let topics = ["topic:{topic}", "topic:{new}", "exchange:{exchange}", "exchange:{new}"].into_iter();
         let topics = topics.flat_map(|on| ["publish", "subscribe", "manage"].map(|action| (action, on)));
-        let all = direct.chain(topics).chain([("monitor", "cluster")]).map(|(action, on)| (action, self.fill(on)));
+        let others =
+            [("manage", "client:$bridge/{bridge}"), ("manage", "client:$bridge/{new}"), ("monitor", "cluster")];
+        let all = direct.chain(topics).chain(others).map(|(action, on)| (action, self.fill(on)));
         let includes = |action: &str, on: &str| {
             lacking == format!("{action} {on}")
                 || (lacking == format!("monitor {on}") && !matches!(action, "send" | "publish"))
@@ -259,6 +266,7 @@ impl Fixture {
             "/v1/queues/{queue}/consumers",
             "/v1/queues/{queue}/jobs/{job}",
             "/v1/schedules/{schedule}",
+            "/v1/bridges/{bridge}",
             "/v1/releases?limit=1&after={before_release}",
             "/v1/exchanges/{exchange}",
             "/v1/topics/{topic}",
@@ -270,7 +278,7 @@ impl Fixture {
             "/v1/roles/{role}",
             "/v1/namespaces/{namespace}",
         ];
-        let created = ["clients", "queues", "schedules", "topics", "users", "roles", "namespaces"]
+        let created = ["bridges", "clients", "queues", "schedules", "topics", "users", "roles", "namespaces"]
             .map(|kind| format!("/v1/{kind}/{{new}}"));
         let reads =
             targets.into_iter().chain(created.iter().map(String::as_str)).map(|target| (&server.admin_token, target));

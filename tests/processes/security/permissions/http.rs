@@ -207,6 +207,30 @@ fn jobs_and_schedules() -> Vec<Case> {
 }
 
 #[rustfmt::skip]
+fn bridges() -> Vec<Case> {
+    let bridge = |direction, from, to| json!({ "remote": "hub", "direction": direction, "from": from, "to": to });
+    let there = || json!({ "queue": "q" });
+    let topics = || json!({ "topics": ["{topic}"] });
+    let manage = || needs("manage client:$bridge/{bridge}").owned();
+    let monitor = || needs("monitor client:$bridge/{bridge}");
+    vec![
+        ("GET /v1/remotes", NONE, needs("")),
+        ("GET /v1/bridges", NONE, monitor().lists("{bridge}")),
+        ("GET /v1/bridges/{bridge}", NONE, monitor()),
+        ("GET /v1/bridges/{bridge}/why", NONE, monitor()),
+        ("PUT /v1/bridges/{new}", bridge("outbound", topics(), there()), needs("manage client:$bridge/{new}, subscribe topic:{topic}, manage topic:{topic}")),
+        ("PUT /v1/bridges/{new}", bridge("outbound", json!({ "retained": "{topic}" }), there()), needs("manage client:$bridge/{new}, subscribe topic:{topic}")),
+        ("PUT /v1/bridges/{new}", bridge("outbound", json!({ "queue": "{queue}" }), there()), needs("manage client:$bridge/{new}, consume queue:{queue}")),
+        ("PUT /v1/bridges/{new}", bridge("inbound", topics(), json!({})), needs("manage client:$bridge/{new}, publish topic:{topic}")),
+        ("PUT /v1/bridges/{bridge}", bridge("inbound", there(), json!({ "queue": "{queue}" })), needs("manage client:$bridge/{bridge}, send queue:{queue}").owned()),
+        ("POST /v1/bridges/{bridge}/pause", NONE, manage()),
+        ("POST /v1/bridges/{bridge}/resume", NONE, manage()),
+        ("DELETE /v1/bridges/{bridge}", NONE, manage()),
+        ("DELETE /v1/bridges/{bridge}?force=true", NONE, manage()),
+    ]
+}
+
+#[rustfmt::skip]
 fn routing() -> Vec<Case> {
     let manage = || needs("manage exchange:{exchange}");
     let monitor = || needs("monitor exchange:{exchange}");
@@ -468,6 +492,11 @@ fn routes_for_jobs_and_schedules() {
 }
 
 #[test]
+fn routes_for_bridges() {
+    check_all(bridges());
+}
+
+#[test]
 fn routes_for_routing() {
     check_all(routing());
 }
@@ -484,8 +513,17 @@ fn event_streams_and_websockets() {
 
 #[test]
 fn every_route_has_a_case() {
-    let cases = [clients(), sends(), queues_and_topics(), jobs_and_schedules(), routing(), administration(), streams()]
-        .concat();
+    let cases = [
+        clients(),
+        sends(),
+        queues_and_topics(),
+        jobs_and_schedules(),
+        bridges(),
+        routing(),
+        administration(),
+        streams(),
+    ]
+    .concat();
     let covered: BTreeSet<_> =
         cases.iter().filter_map(|(line, ..)| Some(line.split('?').next()?.replace("{device}", "{name}"))).collect();
     let document = Server::start().admin("GET", "/v1/openapi.json", NONE);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use restante_proto::bridge::{Advance, Bridge, BridgeChange, BridgeSource, BridgeTarget, Direction, Position};
 use restante_proto::job::declaration::{Announcement, ReleaseChange, ReleaseName};
 use restante_proto::job::dependencies::{JobRef, JobTarget, Wait};
 use restante_proto::job::schedule::{Schedule, ScheduleStep, Timing};
@@ -11,7 +12,7 @@ use restante_proto::job::search::{JobAction, JobChange, JobFilter, JobSearch};
 use restante_proto::limits::quota::ClusterQuota;
 use restante_proto::limits::usage::{Resource, UsageQuery};
 use restante_proto::messaging::consumer::{Attach, ConsumerLabel, ConsumerLink, ConsumerSource, Transport};
-use restante_proto::messaging::retention::{OpenCursor, Start};
+use restante_proto::messaging::retention::{Bookmark, OpenCursor, Start};
 use restante_proto::messaging::session::{Replay, SessionChange, SessionSubscription, Source};
 use restante_proto::messaging::sharing::{
     AckAndSend, Address, Delivered, InboxSettings, ResultHeader, SendOptions, Target, WhenFull,
@@ -32,7 +33,7 @@ use restante_proto::security::permission::Permission;
 use restante_proto::wire::client::{Reply, Request, StatusDetail};
 use restante_proto::{
     CLIENT_MAGIC, CLIENT_VERSIONS, Epoch, ErrorCode, FeatureLevel, Id, Name, Offset, RequestId, SendOutcome, Sequence,
-    Tag, Time,
+    Tag, Time, Timestamp,
 };
 use serde::Deserialize;
 
@@ -58,6 +59,7 @@ struct Names {
     topic: Name,
     cursor: Name,
     schedule: Name,
+    bridge: Name,
     exchange: Name,
     user: Name,
     role: Name,
@@ -81,6 +83,7 @@ impl Names {
             topic: name("{topic}"),
             cursor: name("{cursor}"),
             schedule: name("{schedule}"),
+            bridge: name("{bridge}"),
             exchange: name("{exchange}"),
             user: name("{user}"),
             role: name("{role}"),
@@ -148,6 +151,10 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
     let wait = Some(Wait { depends_on: vec![names.job(fixture)], ..Wait::default() });
     let dependent = send(Target::Job(Arc::new(JobTarget { wait, ..JobTarget::new(names.target.clone()) })));
     let dependent = (Input::Command(dependent, vec![0]), needs("manage client:{name}, send queue:{target}, send queue:{queue}").unless("consume queue:{queue}"));
+    let bookmark = Bookmark { log: Id(1), after: Offset(0) };
+    let advance = Advance { from: None, to: Position { bookmark, newest: Timestamp(0), repeats_until: Timestamp(0) } };
+    // Only the end of a bridge has a position.
+    let advance = (Input::Command(send(Target::Position(advance.into())), encode_content(&Vec::new(), b"").to_vec()), needs("manage client:{name}").may_fail());
     let reply_to = (Input::Command(send(Target::Queue(queue)), with_reply_to), needs("manage client:{name}, send queue:{queue}, send client:elsewhere"));
     let manage = || needs("manage client:{name}");
     let subscribe = || needs("manage client:{name}, subscribe topic:{topic}");
@@ -201,7 +208,7 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
     ];
     let sends = sends.map(|(command, permissions)| (Input::Command(command, vec![0]), needs(permissions).owned()));
     let others = others.into_iter().chain(servers_only.map(|command| (command, internal())));
-    sends.into_iter().chain([reply_to, dependent, by_keys]).chain(others.map(|(command, rule)| (Input::Command(command, Vec::new()), rule))).collect()
+    sends.into_iter().chain([reply_to, dependent, by_keys, advance]).chain(others.map(|(command, rule)| (Input::Command(command, Vec::new()), rule))).collect()
 }
 
 #[rustfmt::skip]
@@ -225,6 +232,9 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
     let epoch = Epoch(fixture.epoch);
     let hash = TokenHash([9; 32]);
     let schedule = || names.schedule.clone();
+    let on_bridge = |name: Name, change| Operation::Bridge { name, change: Box::new(change) };
+    let outbound = Bridge::new(Name::new("hub").expect("a name"), Direction::Outbound, BridgeSource::Queue(queue()), BridgeTarget::Queue(queue()));
+    let end = Name::new(&format!("{}@1", names.new)).expect("a name");
     let rarely = |to| Box::new(Schedule::new(Timing::Interval { every_ms: 300_000_000_000 }, to, ""));
     let operations = [
         (Operation::CreateQueue { queue: new(), settings: Vec::new() }, needs("manage queue:{new}")),
@@ -264,6 +274,9 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::PutSchedule { name: new(), schedule: rarely(Address::Queue(queue())) }, needs("send queue:{queue}")),
         (Operation::PutSchedule { name: new(), schedule: rarely(Address::Topic(topic())) }, needs("publish topic:{topic}")),
         (Operation::PutSchedule { name: schedule(), schedule: rarely(Address::Queue(names.target.clone())) }, needs("send queue:{target}, manage queue:{queue}").checked_late()),
+        (on_bridge(end, BridgeChange::OpenEnd(Some(outbound.feed()))), needs("manage client:$bridge/{new}@1, consume queue:{queue}")),
+        (on_bridge(new(), BridgeChange::Put(outbound)), needs("manage client:$bridge/{new}, consume queue:{queue}")),
+        (on_bridge(names.bridge.clone(), BridgeChange::Delete { force: true }), needs("manage client:$bridge/{bridge}").owned()),
         (Operation::PauseSchedule { name: schedule(), paused: true }, manage().checked_late()),
         (Operation::RunSchedule { name: schedule() }, manage().checked_late()),
         (Operation::DeleteSchedule { name: schedule() }, manage().checked_late()),
@@ -369,6 +382,10 @@ fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (Query::Tasks(queue()), monitor_queue()),
         (Query::LastWithKey { topic: topic(), key: "key".to_owned() }, needs("subscribe topic:{topic}")),
         (Query::Releases { after: None, limit }, needs("").owned()),
+        (Query::Bridges { after: None, limit }, needs("monitor client:$bridge/{bridge}").lists("{bridge}")),
+        (Query::Bridge(names.bridge.clone()), needs("monitor client:$bridge/{bridge}")),
+        (Query::Why(WhySubject::Bridge(names.bridge.clone())), needs("monitor client:$bridge/{bridge}")),
+        (Query::Remotes, needs("")),
         (Query::Schedules { after: None, limit }, monitor_queue().lists("{schedule}")),
         (Query::Schedule(names.schedule.clone()), monitor_queue().checked_late()),
         (Query::Schedule(names.schedule.clone()), needs("manage queue:{queue}").lists(SECRET)),
