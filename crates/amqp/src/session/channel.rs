@@ -398,6 +398,8 @@ impl Channel {
             return false;
         }
         match std::mem::replace(&mut self.phase, Phase::Failed) {
+            // Its consumers end only with the connection, so the client must not be told that the channel has closed.
+            _ if shared.is_forced => {}
             Phase::Closing(Some(failure)) if !failure.code.closes_connection() => {
                 shared.output.close(self.number, &failure);
                 shared.failures.push(failure);
