@@ -116,11 +116,13 @@ class Nats:
         wait_until("NATS listens", lambda: is_listening(port))
         self._socket = socket.create_connection(("127.0.0.1", port))
         self._input = self._socket.makefile("rb")
-        self._socket.sendall(b'CONNECT {"verbose":false}\r\nSUB replies 1\r\n')
+        # The leaf node would also pass replies to a client of the other server.
+        self._inbox = f"replies.{port}"
+        self._socket.sendall(f'CONNECT {{"verbose":false}}\r\nSUB {self._inbox} 1\r\n'.encode())
 
     def requests(self, subject, bodies):
         """Sends all requests, and then returns their answers."""
-        self._socket.sendall("".join(f"PUB {subject} replies {len(body)}\r\n{body}\r\n" for body in bodies).encode())
+        self._socket.sendall("".join(f"PUB {subject} {self._inbox} {len(body)}\r\n{body}\r\n" for body in bodies).encode())
         return [self._answer() for _ in bodies]
 
     def api(self, subject, body=None):
@@ -187,7 +189,7 @@ def measure_memory(options):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--messages", type=int, default=300_000, help="of Restante; default: %(default)s")
-    parser.add_argument("--nats-messages", type=int, default=60_000, help="which take longer to store; default: %(default)s")
+    parser.add_argument("--nats-messages", type=int, default=30_000, help="which take longer to store; default: %(default)s")
     parser.add_argument("--round-trip", type=float, default=0.1, help="in seconds; default: %(default)s")
     parser.add_argument("--rounds", type=int, default=5, help="default: %(default)s")
     parser.add_argument("--memory", action="store_true", help="measure the memory for a million messages instead")
