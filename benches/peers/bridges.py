@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Measures how fast a backlog crosses a long line: a bridge of Restante against a JetStream source over a leaf node.
+"""Measures how fast a backlog crosses a long line: a bridge against a JetStream source over a leaf node.
 
-Each side is one server that syncs before it acks. The line is a TCP proxy that delays both directions. The source is filled first, and
-the rate is taken from a tenth of the backlog to its end. The ratio is to the best of the NATS configurations. See README.md.
+Each side is one server that syncs before it acks. The line is a TCP proxy that delays both directions. The source is
+filled first, and the rate is taken from a tenth of the backlog to its end. The ratio is to the best of the NATS
+configurations. See README.md.
 """
 
 import argparse
@@ -122,7 +123,9 @@ class Nats:
 
     def requests(self, subject, bodies):
         """Sends all requests, and then returns their answers."""
-        self._socket.sendall("".join(f"PUB {subject} {self._inbox} {len(body)}\r\n{body}\r\n" for body in bodies).encode())
+        self._socket.sendall(
+            "".join(f"PUB {subject} {self._inbox} {len(body)}\r\n{body}\r\n" for body in bodies).encode()
+        )
         return [self._answer() for _ in bodies]
 
     def api(self, subject, body=None):
@@ -150,7 +153,9 @@ def start_nats(stack, directory, domain, leafnodes):
         jetstream {{ domain: {domain}, store_dir: "{directory / domain}", sync_interval: always }}
         leafnodes {{ {leafnodes} }}
     """)
-    stack.enter_context(running_program([PEERS_HOME / "bin/nats-server", "-c", configuration], directory / f"{domain}.log"))
+    stack.enter_context(
+        running_program([PEERS_HOME / "bin/nats-server", "-c", configuration], directory / f"{domain}.log")
+    )
     return Nats(port)
 
 
@@ -167,7 +172,9 @@ def measure_nats(options, compression):
             edge.requests("sensors.heat", list(payloads(1000)))
         source = {"name": "sensors", "external": {"api": "$JS.edge.API"}}
         hub.api("STREAM.CREATE.readings", {"name": "readings", "sources": [source]})
-        return rate_of(lambda: hub.api("STREAM.INFO.readings")["state"]["messages"], options.nats_messages // 1000 * 1000)
+        return rate_of(
+            lambda: hub.api("STREAM.INFO.readings")["state"]["messages"], options.nats_messages // 1000 * 1000
+        )
 
 
 def measure_memory(options):
@@ -182,14 +189,18 @@ def measure_memory(options):
             print(f"backlog of {step * 100_000:>9,}: {megabytes()} MiB", flush=True)
         hub.run("queue", "set", "readings", "--max-messages", 2_000_000)
         samples = []
-        wait_until("the backlog has crossed", lambda: samples.append(megabytes()) or readings(hub) == 1_000_000, timeout=900)
+        wait_until(
+            "the backlog has crossed", lambda: samples.append(megabytes()) or readings(hub) == 1_000_000, timeout=900
+        )
         print(f"while it catches up: at most {max(samples)} MiB")
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--messages", type=int, default=300_000, help="of Restante; default: %(default)s")
-    parser.add_argument("--nats-messages", type=int, default=30_000, help="which take longer to store; default: %(default)s")
+    parser.add_argument(
+        "--nats-messages", type=int, default=30_000, help="which take longer to store; default: %(default)s"
+    )
     parser.add_argument("--round-trip", type=float, default=0.1, help="in seconds; default: %(default)s")
     parser.add_argument("--rounds", type=int, default=5, help="default: %(default)s")
     parser.add_argument("--memory", action="store_true", help="measure the memory for a million messages instead")

@@ -157,3 +157,14 @@ async fn deletion_forwards_the_rest_of_a_retained_topic() {
     eventually("the deletion", async || edge.client.bridges().await.unwrap().is_empty()).await;
     hub.expect("all", 0..100).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_end_of_a_retained_topic_is_not_unsent() {
+    let (edge, _hub) = Site::pair(1).await;
+    edge.client.topic("t").retain(RetentionOptions::new()).await.unwrap();
+    edge.publish("t", 0..3).await;
+    edge.client.publish("t", Message::new("3").ttl(Duration::from_millis(1))).await.unwrap();
+    edge.bridge("up", Outbound, BridgeSource::Retained(name("t")), SAME_TOPICS).await;
+    let info = edge.until("up", |it| it.committed.is_some_and(|committed| committed.after.0 == 4)).await;
+    assert_eq!(info.source.unwrap().unsent, 0);
+}

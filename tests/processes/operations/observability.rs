@@ -55,9 +55,10 @@ fn register(address: &str, name: &str) {
 #[test]
 fn metrics_documentation_matches_endpoint() {
     let store = tempfile::tempdir().expect("a directory");
-    let cluster = ready_cluster(3, &["--zone", "west", "--object-store", &store.path().display().to_string()]);
+    let remote = "--remote=name=hub,url=restante://127.0.0.1:1";
+    let cluster = ready_cluster(3, &["--zone", "west", remote, "--object-store", &store.path().display().to_string()]);
     let leader = cluster.wait_for_leader();
-    // The series of queues, tasks, topics, cursors, exchanges and storage quotas appear only once there is one.
+    // The series of queues, tasks, topics, cursors, exchanges, bridges and storage quotas appear only once there is one.
     let quota = Some(r#"{"storage_bytes": 1000000}"#);
     assert_eq!(ask(&cluster.address(leader), "PATCH", "/v1/namespaces/default/quotas", quota).status, 204);
     ask(&cluster.address(leader), "PUT", "/v1/queues/jobs", Some("{}")).expect_status(201);
@@ -70,6 +71,10 @@ fn metrics_documentation_matches_endpoint() {
     // A full queue is a problem at once.
     ask(&cluster.address(leader), "PUT", "/v1/queues/full", Some(r#"{"max_messages": 1}"#)).expect_status(201);
     api.post("/messages", json!({ "to": { "queue": "full" }, "payload": "{}" }), 201);
+    // A full buffer has a time until it is full.
+    let bridge = json!({ "remote": "hub", "direction": "outbound", "from": { "topics": ["up"] }, "max_bytes": 300 });
+    ask(&cluster.address(leader), "PUT", "/v1/bridges/up", Some(&bridge.to_string())).expect_status(201);
+    api.post("/messages", json!({ "to": { "topic": "up" }, "payload": "{}" }), 201);
     // A server declares its zone shortly after its start.
     let declared = wait_for("a zone and a problem", || {
         let declared = families(&metrics_page(&cluster.address(leader)));

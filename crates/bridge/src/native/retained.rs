@@ -1,10 +1,12 @@
 //! A retained topic as a source. Reading it changes nothing, so the end only records how far the bridge has come.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::FutureExt as _;
 use restante_client::{Error, TopicEvent, TopicReader};
 use restante_proto::bridge::{BridgeChange, BridgeInfo, BridgeWait};
 use restante_proto::messaging::retention::{Bookmark, Start};
@@ -29,6 +31,8 @@ pub(crate) struct RetainedSource {
     reader: TopicReader,
     /// Where the reader has started.
     from: Bookmark,
+    /// The last offset that [`Source::receive`] has returned.
+    last_offset: u64,
     /// For a bridge that is being deleted, the last offset to forward. The topic may never stop growing.
     until: Option<u64>,
     /// The gaps that no commit has passed: the last offset of each, and its size.
@@ -48,7 +52,37 @@ impl RetainedSource {
         let (commit, commits) = watch((from, info.missed));
         let _committing = AbortOnDrop(runtime::spawn(store_commits(end.clone(), commits, info.committed)));
         let until = info.is_deleting.then_some(info.last_offset.0);
-        Ok(Self { end, topic: topic.to_owned(), reader, from, until, gaps: VecDeque::new(), commit, _committing })
+        Ok(Self {
+            end,
+            topic: topic.to_owned(),
+            reader,
+            from,
+            last_offset: from.after.0,
+            until,
+            gaps: VecDeque::new(),
+            commit,
+            _committing,
+        })
+    }
+
+    /// Takes the messages that have arrived, if there are any.
+    fn poll_batch(&mut self, context: &mut Context<'_>) -> Poll<Result<Vec<Received>, BridgeWait>> {
+        let mut messages = Vec::new();
+        while messages.len() < BATCH_MAX {
+            let Poll::Ready(event) = pin!(self.reader.next()).poll(context) else { break };
+            match event.unwrap_or(Err(Error::Closed)).map_err(|error| self.end.wait(error))? {
+                TopicEvent::Message(mut delivery) => messages.push(received(&mut delivery, runtime::now())),
+                TopicEvent::Missed(count) => self.gaps.push_back((self.reader.bookmark().after.0, count)),
+                TopicEvent::Moved(_) => {}
+            }
+        }
+        // The reader passes expired messages without an event. They count as unsent until the position has passed them too.
+        let passed = self.reader.bookmark().after.0;
+        if passed > messages.last().map_or(self.last_offset, |last| last.offset) {
+            messages.push(Received { offset: passed, expires_at: Some(runtime::now()), ..Received::default() });
+        }
+        self.last_offset = passed;
+        if messages.is_empty() { Poll::Pending } else { Poll::Ready(Ok(messages)) }
     }
 }
 
@@ -78,25 +112,15 @@ impl Source for RetainedSource {
         if self.until.is_some_and(|until| self.commit.borrow_watched().0.after.0 >= until) {
             return Ok(None);
         }
-        let mut messages = Vec::new();
-        while messages.len() < BATCH_MAX {
-            let event = match messages.is_empty() {
-                true => tokio::select! {
-                    biased;
-                    event = self.reader.next() => event,
-                    // The last offsets may have expired.
-                    sent = self.end.drained(|source| source.unsent), if self.until.is_some() => return sent.map(|()| None),
-                },
-                false if let Some(event) = self.reader.next().now_or_never() => event,
-                false => break,
-            };
-            match event.unwrap_or(Err(Error::Closed)).map_err(|error| self.end.wait(error))? {
-                TopicEvent::Message(mut delivery) => messages.push(received(&mut delivery, runtime::now())),
-                TopicEvent::Missed(count) => self.gaps.push_back((self.reader.bookmark().after.0, count)),
-                TopicEvent::Moved(_) => {}
-            }
+        let Some(end) = self.until.map(|_| self.end.clone()) else {
+            return poll_fn(|context| self.poll_batch(context)).await.map(Some);
+        };
+        tokio::select! {
+            biased;
+            messages = poll_fn(|context| self.poll_batch(context)) => messages.map(Some),
+            // The last offsets may have been removed.
+            sent = end.drained(|source| source.unsent) => sent.map(|()| None),
         }
-        Ok(Some(messages))
     }
 
     fn commit(&mut self, up_to: u64) {
@@ -112,6 +136,7 @@ impl Source for RetainedSource {
     async fn read_again(&mut self) -> Result<Option<u64>, BridgeWait> {
         self.reader = read(&self.end, &self.topic, self.from).await?;
         self.gaps.clear();
+        self.last_offset = self.from.after.0;
         self.commit(self.from.after.0);
         Ok(Some(self.from.after.0))
     }
