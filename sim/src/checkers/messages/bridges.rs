@@ -284,7 +284,7 @@ impl<'a> Flow<'a> {
             BridgeChange::Commit { up_to, missed } if *end == self.source_end => {
                 let first = *self.first_commit.get_or_insert(up_to.after);
                 self.counted_gaps = self.counted_gaps.max(*missed);
-                let gaps = self.gaps.iter().filter(|offset| (first..=up_to.after).contains(offset)).count();
+                let gaps = self.gaps.iter().filter(|offset| first < **offset && **offset <= up_to.after).count();
                 ensure(gaps as u64 <= self.counted_gaps, || {
                     let violation = logged.violation(Guarantee::Explained, "a bridge has not counted a gap");
                     violation.answers(gaps.to_string(), self.counted_gaps.to_string())
