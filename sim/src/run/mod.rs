@@ -35,7 +35,6 @@ use self::recovery::Restarts;
 use crate::env::context::{Context, Panicked};
 use crate::env::disk::Drive;
 use crate::env::runtime::SimRuntime;
-use crate::env::socket::Sockets;
 use crate::guarantee::{Guarantee, Violation};
 use crate::history::{CallId, History, Journal, Pace};
 use crate::plan::{EPOCH_MS, Plan};
@@ -225,6 +224,10 @@ pub(super) struct Runner<'a> {
 }
 
 impl Runner<'_> {
+    fn probe_half_open(&self) {
+        self.context.sockets(|all| all.probe_half_open(self.plan.has(crate::plan::Feature::Bridges)));
+    }
+
     fn run(&mut self) -> Result<(), Verdict> {
         self.start_all()?;
         let duration: Duration = self.plan.duration.into();
@@ -248,7 +251,7 @@ impl Runner<'_> {
         self.run_stage(Stage::Service, "fresh sends are due", &all)?;
         self.enter_stage(Stage::Stop, "stop");
         self.step_until("the clients are told to stop", |runner| {
-            runner.context.sockets(Sockets::probe_half_open);
+            runner.probe_half_open();
             if let Some(activity) = runner.journal.activity(Duration::ZERO) {
                 let violation =
                     Violation::new(Guarantee::Bounded, format!("the cluster does not become quiet: {activity}"));
@@ -280,7 +283,7 @@ impl Runner<'_> {
         while self.sim.elapsed() < start + Duration::from_millis(self.plan.mix.idle_period_ms) {
             let now = self.sim.elapsed();
             if now >= start + KEEPALIVE_TIME {
-                self.context.sockets(Sockets::probe_half_open);
+                self.probe_half_open();
             }
             if self.journal.activity(round_trip).is_some() {
                 active_at = now;

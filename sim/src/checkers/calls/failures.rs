@@ -253,6 +253,7 @@ impl Case<'_, '_> {
             || (agrees(code, &ErrorCode::Malformed(String::new())) && self.may_be_invalid())
             || (code.may_be("NoSuchMessage") && self.is_settled())
             || (code.may_be("NoSuchServer") && self.names_unknown_server())
+            || (code.may_be("ReservedName") && self.requests_as_bridge())
             || (code.may_be("TooManyBackups") && self.has_rival())
             || (TEMPORARY.iter().any(|name| code.may_be(name)) && self.may_be_unanswered())
     }
@@ -301,6 +302,11 @@ impl Case<'_, '_> {
             Action::Query { query, .. } => Release::of(query).feature_level() > level,
             _ => false,
         }
+    }
+
+    /// The name of a reply inbox starts with that of its requester, so it can be a reserved one.
+    fn requests_as_bridge(&self) -> bool {
+        matches!(self.record.action, Action::Request { from, .. } if restante_proto::bridge::is_end_name(from))
     }
 
     /// The state machine assigns a client to any server, but the HTTP API looks it up first.

@@ -348,13 +348,23 @@ impl<'a> Queue<'a> {
         let has_two_priorities =
             states.iter().any(|it| it.destinations.get(&queue).is_some_and(|it| it.has_two_priorities()));
         let in_step = context.leased(queue);
+        let is_ready = |offset: &Offset, leased_until: &Option<_>| {
+            leased_until.is_none() && (in_step.contains(offset) || context.leaves_ready(queue, *offset))
+        };
+        // The groups take turns, so the next message of the high priority is the first of any of them.
+        let mut next_high = BTreeMap::new();
+        for (offset, other) in self.messages.iter().filter(|_| has_two_priorities) {
+            if other.stored.lease_priority() == PRIORITY_MAX && is_ready(offset, &other.leased_until) {
+                next_high.entry(other.stored.group).or_insert(*offset);
+            }
+        }
+        let is_older_than_next_high = next_high.values().any(|offset| leased < *offset);
         for (offset, other) in &mut self.messages {
-            let is_ready =
-                other.leased_until.is_none() && (in_step.contains(offset) || context.leaves_ready(queue, *offset));
+            let is_ready = is_ready(offset, &other.leased_until);
             let is_peer = priority(other.stored) == priority(own);
             // Groups take no turns in a queue with AMQP priorities.
             let is_of_group = other.stored.group == own.group || own.rank.is_some();
-            let may_yield = has_two_priorities && other.stored.lease_priority() == PRIORITY_MAX && leased < *offset;
+            let may_yield = is_older_than_next_high && other.stored.lease_priority() == PRIORITY_MAX;
             let goes_first =
                 (priority(other.stored) > priority(own) && !may_yield) || (is_peer && is_of_group && *offset < leased);
             ensure(!is_ready || !goes_first, || (Ordered, "a lease has overtaken a ready message"))?;

@@ -347,21 +347,26 @@ impl Sockets {
 
     /// Whether a client's connection is open at one end only.
     pub(crate) fn has_half_open(&self) -> bool {
-        self.half_open().next().is_some()
+        self.half_open(false).next().is_some()
     }
 
-    /// Resets the half-open sockets to which nothing is on its way, as TCP keepalive does in the end.
-    pub(crate) fn probe_half_open(&mut self) {
+    /// Resets the half-open sockets to which nothing is on its way, as TCP keepalive does in the end. With bridges, servers are clients too.
+    pub(crate) fn probe_half_open(&mut self, has_bridges: bool) {
         let is_silent = |socket: &SocketId| {
             let pipe = &self.connections[&socket.connection].pipes[socket.peer().side];
             pipe.segments.is_empty() || pipe.is_abandoned
         };
-        Vec::from_iter(self.half_open().filter(is_silent)).into_iter().for_each(|socket| self.reset_both_ends(socket));
+        Vec::from_iter(self.half_open(has_bridges).filter(is_silent))
+            .into_iter()
+            .for_each(|socket| self.reset_both_ends(socket));
     }
 
     /// The open ends of the clients' connections that have not learned that their other end is gone.
-    fn half_open(&self) -> impl Iterator<Item = SocketId> {
-        let of_clients = self.connections.iter().filter(|(_, connection)| connection.label.starts_with("client"));
+    fn half_open(&self, includes_servers: bool) -> impl Iterator<Item = SocketId> {
+        let of_clients = self
+            .connections
+            .iter()
+            .filter(move |(_, connection)| includes_servers || connection.label.starts_with("client"));
         of_clients.flat_map(|(id, Connection { ends, .. })| {
             let is_half_open = |socket: &SocketId| {
                 let end = &ends[socket.side];

@@ -37,7 +37,19 @@ pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
             Guarantee::Deduplicated,
             "a consumer got a lease twice or out of order",
         )?;
-        arrival.check_copy(grant.stored, grant.stored.delivery(grant.offset), grant.state)?;
+        // A merge can raise the priority of a leased job before its server reads it.
+        let mut expected = grant.stored.delivery(grant.offset);
+        let is_raised = |(state, event): &(usize, &Event)| {
+            matches!(event, Event::PriorityRaised { stored, .. } if (grant.state..=at.known).contains(state)
+                && stored.message.id == expected.message
+                && seen.metadata.matches(&stored.delivery(grant.offset)))
+        };
+        if !seen.metadata.matches(&expected)
+            && let Some((_, Event::PriorityRaised { stored, .. })) = audit.log.events.iter().find(|it| is_raised(it))
+        {
+            expected.priority = stored.message.priority;
+        }
+        arrival.check_copy(grant.stored, expected, grant.state)?;
         let skips = (last.0 + 1..tag.0)
             .any(|skipped| is_deliverable(audit, id, Tag(skipped), at.known) && !is_settled(audit, id, Tag(skipped)));
         // The release of a lease that the client library has skipped may be lost with its consumer.
