@@ -39,15 +39,14 @@ pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
         )?;
         // A merge can raise the priority of a leased job before its server reads it.
         let mut expected = grant.stored.delivery(grant.offset);
-        let is_raised = |(state, event): &(usize, &Event)| {
-            matches!(event, Event::PriorityRaised { stored, .. } if (grant.state..=at.known).contains(state)
-                && stored.message.id == expected.message
-                && seen.metadata.matches(&stored.delivery(grant.offset)))
-        };
-        if !seen.metadata.matches(&expected)
-            && let Some((_, Event::PriorityRaised { stored, .. })) = audit.log.events.iter().find(|it| is_raised(it))
+        if let Some(priority) = seen.metadata.pattern()["priority"].as_u64().filter(|it| *it > expected.priority.into())
         {
-            expected.priority = stored.message.priority;
+            let is_raised = audit.log.events.iter().any(|(state, event)| {
+                matches!(event, Event::PriorityRaised { stored, .. } if (grant.state..=at.known).contains(state)
+                    && stored.message.id == expected.message
+                    && u64::from(stored.message.priority) == priority)
+            });
+            expected.priority = if is_raised { priority as u8 } else { expected.priority };
         }
         arrival.check_copy(grant.stored, expected, grant.state)?;
         let skips = (last.0 + 1..tag.0)
