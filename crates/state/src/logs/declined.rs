@@ -11,6 +11,7 @@ use std::io;
 use std::ops::Range;
 
 use restante_proto::limits::POSTPONE_MS;
+use restante_proto::limits::PRIORITY_MAX;
 use restante_proto::{Id, Time};
 
 use super::work::Logs;
@@ -27,10 +28,13 @@ fn missing() -> io::Error {
 impl Logs<'_> {
     /// The highest priority among a queue's ordinary ready messages, or 0.
     pub(super) fn ordinary_priority(&mut self, key: u32) -> io::Result<u8> {
-        Ok(match (self.catalog.ordinary(key)? > 0).then(|| self.first_ready(key, false)).transpose()? {
-            Some((Lane::Plain(priority) | Lane::Group(priority, _), _)) => priority,
-            _ => 0,
-        })
+        Ok(
+            match (self.catalog.ordinary(key)? > 0).then(|| self.first_up_to(key, PRIORITY_MAX)).transpose()?.flatten()
+            {
+                Some((Lane::Plain(priority) | Lane::Group(priority, _), _)) => priority,
+                _ => 0,
+            },
+        )
     }
 
     /// Deals the declined jobs of at least this priority to the consumers that may take them, except the one that is `draining`.

@@ -215,7 +215,7 @@ impl Logs<'_> {
     }
 
     /// Like [`Self::first_ready`], among the ordinary messages with a priority of at most `highest`.
-    fn first_up_to(&mut self, key: u32, highest: u8) -> io::Result<Option<(Lane, Range<u64>)>> {
+    pub(super) fn first_up_to(&mut self, key: u32, highest: u8) -> io::Result<Option<(Lane, Range<u64>)>> {
         for priority in (0..=highest).rev() {
             let Groups { ready, last_served } = *self.groups_mut(key, priority)?;
             if ready > 0
