@@ -20,6 +20,8 @@ pub(super) struct PendingAckAndSend {
     lease: Option<LeaseId>,
     /// Ack the lease alone if the recipient does not exist.
     is_reply: bool,
+    /// The application had not settled the lease before, so that nothing else can have acked it.
+    was_held: bool,
     /// It moved to a new producer, and the copy on the old one may have been applied.
     pub(super) is_repeated: bool,
 }
@@ -67,12 +69,13 @@ impl ClientSession {
             Ok(key) => key,
             Err(error) => return self.respond(Some(token), Ok(Response::NotAcked { lease, error })),
         };
-        if let Some(lease) = lease {
+        let was_held = lease.is_some_and(|lease| {
             self.change_leases(lease.consumer, |leases| {
                 leases.sending += 1;
                 leases.set_finishing(lease.tag.0, true);
-            });
-        }
+                leases.holds(lease.tag.0)
+            })
+        });
         let header = |(to, message): &(Address, Message)| ResultHeader {
             to: to.clone(),
             options: message.options(),
@@ -80,7 +83,7 @@ impl ClientSession {
         };
         let to = Recipients::AckAndSend(Arc::new(AckAndSend { ack, results: results.iter().map(header).collect() }));
         let to = Destination::WithOptions(Box::new((to, SendOptions::default())));
-        let pending = PendingAckAndSend { token, producer: key, lease, is_reply, is_repeated: false };
+        let pending = PendingAckAndSend { token, producer: key, lease, is_reply, was_held, is_repeated: false };
         let waiter = AckWaiter::AckAndSend(self.producers.ack_and_sends.insert(pending));
         let messages = results.iter().map(|(_, message)| message);
         self.producers.pending += self.producers.all[key].push(to, messages, waiter, None);
@@ -92,15 +95,19 @@ impl ClientSession {
 
     /// Reports the outcome of an ack-and-send.
     pub(super) fn finish_ack_and_send(&mut self, key: usize, result: Result<PublishAck, SendError>) {
-        let PendingAckAndSend { token, producer, lease, is_reply, is_repeated } =
+        let PendingAckAndSend { token, producer, lease, is_reply, was_held, is_repeated } =
             self.producers.ack_and_sends.remove(key);
         let not_acked = |error| Some(Ok(Response::NotAcked { lease, error }));
         let response = match result {
             Ok(_) => Some(Ok(Response::Done)),
             Err(SendError::Rejected(SendRejection::DeliveryEnded(status))) => Some(match status {
-                LeaseStatus::Acked if is_repeated && lease.is_some() => Ok(Response::Done),
-                // Only a lease tells an ack by the first copy from an expiry, or from an ack by another consumer.
-                _ if is_repeated && (status == LeaseStatus::Forgotten || lease.is_none()) => Err(Error::Forgotten),
+                LeaseStatus::Acked if is_repeated && was_held => Ok(Response::Done),
+                // Only a held lease tells an ack by the first copy from an expiry, or from an ack by another consumer.
+                _ if is_repeated
+                    && (matches!(status, LeaseStatus::Acked | LeaseStatus::Forgotten) || lease.is_none()) =>
+                {
+                    Err(Error::Forgotten)
+                }
                 _ => Err(Error::LeaseEnded(status)),
             }),
             Err(SendError::Rejected(SendRejection::NoSuchClient)) if is_reply && lease.is_some() => None,

@@ -397,6 +397,17 @@ fn ack_and_send_moves_to_a_new_producer_even_if_it_was_resent() {
 }
 
 #[test]
+fn repeated_ack_and_send_of_a_lease_that_was_not_held_is_unknown() {
+    let mut harness = working_on(1);
+    harness.ack_and_send(2, false);
+    harness.fail_over();
+    harness.reply(&Reply::SendFailed { producer: Id(5), sequence: Sequence(1), reason: SendFailure::ProducerClosed });
+    harness.open_producer_as(6);
+    harness.reject_send(6, SendRejection::DeliveryEnded(LeaseStatus::Acked));
+    assert_eq!(harness.errors(), [Some(Error::Forgotten)]);
+}
+
+#[test]
 fn repeated_ack_and_send_of_an_acked_offset_is_unknown() {
     let mut harness = working_on(1);
     let ack = Delivered::Inbox { client: name("bob"), registration: Id(1), epoch: Epoch(1), offset: Offset(1) };
