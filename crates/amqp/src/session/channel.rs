@@ -78,6 +78,9 @@ enum Phase {
     Closing(Option<Failure>),
     /// The server has sent `channel.close`, and ignores everything until the client confirms that.
     Failed,
+    /// The channel ends with its connection. It answers nothing, because an answer would tell the client that its earlier
+    /// publishes succeeded and that its consumers have ended.
+    Ended,
 }
 
 /// One channel. It exists only on this server.
@@ -138,7 +141,7 @@ impl Channel {
     /// Handles a frame of `bytes`. An error closes the connection.
     pub fn on_frame(&mut self, shared: &mut Shared, frame: Frame<'_>, bytes: usize) -> Result<(), Failure> {
         // A client may stop in the middle of a message when it learns that the channel is closed.
-        if self.phase == Phase::Failed {
+        if matches!(self.phase, Phase::Failed | Phase::Ended) {
             self.assembly.abandon(shared);
             if !matches!(frame, Frame::Method(_)) {
                 return Ok(());
@@ -264,7 +267,7 @@ impl Channel {
                 self.phase = Phase::Unopened;
             }
             (Phase::Unopened, _) => result = Err(Failure::new(Code::ChannelError, "expected 'channel.open'")),
-            (Phase::Closing(_) | Phase::Failed, _) => {}
+            (Phase::Closing(_) | Phase::Failed | Phase::Ended, _) => {}
         }
         if let Err(failure) = result {
             self.fail(shared, failure.during(ids));
@@ -397,10 +400,10 @@ impl Channel {
         if !matches!(self.phase, Phase::Closing(_)) || self.wait.is_some() || !self.is_committed(shared) {
             return false;
         }
-        match std::mem::replace(&mut self.phase, Phase::Failed) {
-            // Its consumers end only with the connection, so the client must not be told that the channel has closed.
+        match std::mem::replace(&mut self.phase, Phase::Ended) {
             _ if shared.is_forced => {}
             Phase::Closing(Some(failure)) if !failure.code.closes_connection() => {
+                self.phase = Phase::Failed;
                 shared.output.close(self.number, &failure);
                 shared.failures.push(failure);
             }
@@ -408,7 +411,6 @@ impl Channel {
                 self.phase = Phase::Unopened;
                 self.send(shared, AMQPClass::Channel(channel::AMQPMethod::CloseOk(channel::CloseOk {})));
             }
-            // The channel ends with its connection.
             _ => {}
         }
         true

@@ -400,16 +400,18 @@ fn close_ok_means_that_everything_is_committed() {
 
 #[test]
 fn channel_whose_close_waits_during_a_forced_close_gets_no_close_ok() {
-    let mut rig = Rig::new();
-    rig.consume("q", false);
-    rig.publish(1);
-    rig.send(1, method!(Channel channel::Close));
-    rig.session.force_close(&ErrorCode::Busy);
-    rig.outcomes(&[STORED]);
-    rig.commit();
-    rig.session.close();
-    let methods = rig.methods();
-    assert!(methods.iter().all(|method| !method.contains("CloseOk")), "{methods:?}");
+    for outcome in [STORED, SendOutcome::Rejected(SendRejection::NoSuchExchange)] {
+        let mut rig = Rig::new();
+        rig.consume("q", false);
+        rig.publish(1);
+        rig.send(1, method!(Channel channel::Close));
+        rig.session.force_close(&ErrorCode::Busy);
+        rig.outcomes(&[outcome]);
+        rig.commit();
+        rig.session.close();
+        let methods = rig.methods();
+        assert!(methods.iter().all(|method| !method.contains("CloseOk")), "{methods:?}");
+    }
 }
 
 /// A worker that retries by publishing a copy must not lose the original first.
