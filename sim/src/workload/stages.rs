@@ -153,9 +153,12 @@ impl Task {
         for queue in model.destinations.values().filter(|it| it.role == Role::Queue && chosen(it)) {
             let mut settings = vec![RateLimit(None), ConcurrencyLimit(None)];
             settings.extend((model.limited_by(queue) == Some(QueueLimit::Results)).then_some(ResultTtlMs(None)));
-            if queue.queue.settings.rate_limit.is_some() || model.limited_by(queue).is_some() {
+            // The queues of a deleted namespace remain until its deletion has finished.
+            if let Some(namespace) = model.namespaces.get(&queue.namespace)
+                && (queue.queue.settings.rate_limit.is_some() || model.limited_by(queue).is_some())
+            {
                 let update = Operation::UpdateQueue { queue: queue.name.clone(), settings };
-                self.administer(&model.namespaces[&queue.namespace].name, update).await;
+                self.administer(&namespace.name, update).await;
             }
         }
     }
@@ -164,6 +167,7 @@ impl Task {
     async fn stop_schedules(&mut self) {
         let model = self.model();
         for stored in model.schedules.values().filter(|it| !it.status.paused) {
+            let Some(namespace) = model.namespaces.get(&stored.owner.namespace) else { continue };
             if stored.status.blocked.is_some()
                 || Occurrences::of(&stored.schedule.timing).is_some_and(Occurrences::are_frequent)
             {
@@ -172,7 +176,7 @@ impl Task {
                     true => Operation::PauseSchedule { name, paused: true },
                     false => Operation::DeleteSchedule { name },
                 };
-                self.administer(&model.namespaces[&stored.owner.namespace].name, stop).await;
+                self.administer(&namespace.name, stop).await;
             }
         }
     }
