@@ -238,11 +238,11 @@ impl Runner<'_> {
             let object_store = store.clone().map(|store| Arc::new(store) as _);
             let host = Host { network: Arc::new(SimNetwork(None)), disk, object_store };
             let is_server = host.disk.is_some();
+            let is_member = drive.as_ref().is_some_and(|drive| drive.files().iter().any(|path| path == "identity"));
             if is_server && generation.get() > 1 {
                 let mut rng = seeded_rng(plan.seed, &format!("address of {name}, life {}", generation.get()));
                 // Only a member may change its port. Other servers cannot announce a new address, so their peers would
                 // need reconfiguring.
-                let is_member = drive.as_ref().is_some_and(|drive| drive.files().iter().any(|path| path == "identity"));
                 if rng.random_range(0..100) < plan.mix.port_change && is_member {
                     context.set_port_offset(index, rng.random_range(0..PORTS));
                 }
@@ -250,7 +250,10 @@ impl Runner<'_> {
             // Attribute the scenario's synchronous setup to this host.
             let entered = context.enter(index);
             let software = if is_server {
-                let cluster = if rejoins.get() { plan.server_hosts() } else { plan.servers.clone() };
+                let mut cluster = plan.server_hosts();
+                // Two servers that have both moved can find each other only through the operator's list of addresses.
+                let is_needed = |server: &str| is_member && context.port_offset(server) > 0;
+                cluster.retain(|server| rejoins.get() || plan.servers.contains(server) || is_needed(server));
                 scenario.server(ServerContext {
                     name: name.clone(),
                     generation: generation.get(),
