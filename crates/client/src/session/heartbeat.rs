@@ -98,6 +98,11 @@ impl Heartbeat {
         self.silent_since += now.saturating_sub(self.silent_since.max(self.last_ping) + interval);
         self.last_ping = now;
         self.unanswered += 1;
-        now.saturating_sub(self.silent_since.max(clear_at)) >= self.timeout(interval)
+        now >= self.deadline(interval, clear_at)
+    }
+
+    /// When the connection has failed, unless an answer arrives first.
+    pub(super) fn deadline(&self, interval: Duration, clear_at: Duration) -> Duration {
+        self.silent_since.max(clear_at) + self.timeout(interval)
     }
 }

@@ -200,7 +200,11 @@ impl ServerLink {
         } else {
             self.heartbeat.silent_since().min(self.last_sent).max(last_ping)
         };
-        quiet_since + pause
+        match self.heartbeat.is_answered() {
+            true => quiet_since + pause,
+            // The timeout may end between two pings.
+            false => (quiet_since + pause).min(self.heartbeat.deadline(base_interval, self.bandwidth.clear_at())),
+        }
     }
 
     pub(super) fn next_tick(&self, settings: &ClientSettings) -> Option<Duration> {

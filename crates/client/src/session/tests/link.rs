@@ -243,6 +243,17 @@ fn failover_time(harness: &mut Harness, pause: Duration, mut read: impl FnMut(&m
 }
 
 #[test]
+fn heartbeat_timeout_may_end_between_two_pings() {
+    for answered_after in [0, 10, 200] {
+        let mut harness = Harness::up(settings());
+        harness.advance(ms(answered_after));
+        harness.reply(&Reply::Pong(0));
+        let took = failover_time(&mut harness, ms(1), |_| {});
+        assert!(took.is_some_and(|took| took <= settings().heartbeat_timeout + ms(10)), "{took:?}");
+    }
+}
+
+#[test]
 fn deliveries_do_not_hide_that_the_server_receives_nothing() {
     for pause in [10, 100, 300] {
         let mut harness = Harness::up(settings());
