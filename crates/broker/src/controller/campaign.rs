@@ -34,8 +34,8 @@ pub(super) struct Campaign {
     pub wait: Duration,
     /// Number of elections that this server has started.
     elections: u32,
-    /// Whether this server has skipped the backoff after a split vote. It does so only once, because elections on slow
-    /// disks need the backoff.
+    /// Whether this server has skipped the backoff after a split vote, or after an election in which it refused its vote.
+    /// It does so only once, because elections on slow disks need the backoff.
     has_retried_early: bool,
     /// For how long the election in which this server has voted has waited for other servers.
     awaited: Option<Duration>,
@@ -85,9 +85,11 @@ impl Campaign {
             return None;
         }
         self.wait = self.wait.saturating_sub(step.elapsed);
-        if !self.has_retried_early && leads_split_vote(step) {
+        if !self.has_retried_early
+            && let Some(delay) = early_retry(step, verdict)
+        {
             // If a rival has won after all, its first append arrives within this time.
-            self.wait = self.wait.min(RETRY_MIN + step.timing.round_trip / 2);
+            self.wait = self.wait.min(RETRY_MIN + step.timing.round_trip / 2 + delay);
             self.has_retried_early = true;
         }
         self.wait.is_zero().then(|| {
@@ -145,6 +147,23 @@ fn head_start_of_others(step: &Step<'_>, verdict: &Verdict) -> Duration {
 fn are_all_rivals(step: &Step<'_>) -> bool {
     let mut voters = step.view.peers.iter().filter(|(id, _)| step.is_up(**id) && !step.view.is_non_voter(**id));
     voters.all(|(_, peer)| peer.rival_term == Some(step.view.term()))
+}
+
+/// If the current election has probably failed, returns for how long this server lets others start the next one first.
+fn early_retry(step: &Step<'_>, verdict: &Verdict) -> Option<Duration> {
+    if leads_split_vote(step) {
+        return Some(Duration::ZERO);
+    }
+    is_ahead_of_candidate(step).then(|| head_start_of_others(step, verdict))
+}
+
+/// Whether the candidate of the current term lacks entries that this server has, and so cannot have got its vote. That happens
+/// if the leader appends between the pre-vote and the vote.
+fn is_ahead_of_candidate(step: &Step<'_>) -> bool {
+    let view = step.view;
+    let candidate = step.peer(view.raft.vote.leader_id.voted_for).status;
+    !view.raft.vote.committed
+        && candidate.is_some_and(|it| it.condition.term == view.term() && it.last_log < view.raft.last_log)
 }
 
 /// Whether the vote is split and this candidate should retry first. The longest log decides, and then the lowest

@@ -86,7 +86,7 @@ impl LinkTimers {
         self.since_probe = self.since_probe.filter(|_| answers).map(|time| time + elapsed);
         let reach = match self.probing.run(self.pending_probe, elapsed) {
             _ if !answers => Reach::None,
-            waited if waited >= timing.answer + timing.request() => Reach::Small,
+            waited if waited >= timing.probe() => Reach::Small,
             _ => Reach::Full,
         };
         let status = peer.status.as_deref().filter(|_| is_heard);

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use restante_proto::monitoring::health::{Impairment, LogPosition, Suspicion};
+use restante_proto::monitoring::health::{Impairment, LogPosition, Reach, Suspicion};
 use restante_runtime::Instant;
 
 use super::Step;
@@ -66,6 +66,7 @@ pub(super) struct FollowerProgress {
     idle: Stopwatch<u64>,
     unanswered: Stopwatch<Option<Instant>>,
     reads_blocked: Stopwatch,
+    poor_link: Stopwatch,
 }
 
 impl FollowerProgress {
@@ -94,12 +95,18 @@ impl FollowerProgress {
         let silence = leader
             .filter(|it| it.sync_time().is_some())
             .map_or(timing.election.0, |it| timing.silence(it.round_trip()));
+        // A probe that has been lost for the answer timeout explains the wait, so that time is not spent twice.
+        let is_link_poor = view.followed().is_some_and(|id| step.peer(id).reach == Reach::Small);
+        let timeout = match self.poor_link.has_held(is_link_poor, timing.hold(), elapsed) {
+            true => timing.progress() - timing.answer,
+            false => timing.progress(),
+        };
         let suspicions = [
             (signals.refuses, Suspicion::Refused),
             (self.silent.run(Some(signals.heard_at), elapsed) >= silence, Suspicion::Silent),
-            (lacking >= timing.progress(), Suspicion::NotReplicating),
+            (lacking >= timeout, Suspicion::NotReplicating),
             (has_done_its_part && status.is_some_and(|it| it.condition.suspicion.is_some()), Suspicion::Stalled),
-            (unanswered >= timing.progress(), Suspicion::NotAnswering),
+            (unanswered >= timeout, Suspicion::NotAnswering),
         ];
         let suspicion = suspicions.into_iter().find_map(|(applies, suspicion)| applies.then_some(suspicion));
         Judgement { suspicion, waited: lacking.max(unanswered) }

@@ -56,6 +56,12 @@ impl Timing {
         self.answer / 4 + self.round_trip
     }
 
+    /// How long a probe may remain unanswered before its link counts as poor. Leadership and clients move only after a further
+    /// [`Self::hold`], so a link has as long to deliver a probe as a peer has to answer a status.
+    pub fn probe(&self) -> Duration {
+        self.answer - self.hold() + self.request()
+    }
+
     /// How long work may wait without progress before that is a failure.
     pub fn progress(&self) -> Duration {
         self.answer * 3 / 2 + self.request() + self.disk_allowance()

@@ -280,6 +280,41 @@ fn one_candidate_of_a_split_vote_tries_again_early() {
 }
 
 #[test]
+fn voter_with_a_longer_log_than_the_candidate_campaigns_early() {
+    for missing_entries in [0, 1] {
+        let mut cluster = cluster_with(&[(0, Fault::Down)]);
+        let mut status = cluster.servers[1].verdict.status.clone();
+        status.condition.term = 2;
+        let mut now = cluster.now;
+        let Server { controller, view, .. } = &mut cluster.servers[2];
+        view.raft.vote = Vote::new(2, 1);
+        view.raft.last_log.index = status.last_log.index + missing_entries;
+        view.peers.entry(1).or_default().status = Some(status.into());
+        let campaigns = (0..8).any(|_| {
+            now += ROUND;
+            let candidate = view.peers.entry(1).or_default();
+            candidate.heard_at = Some(now);
+            candidate.answered_at = Some(now);
+            controller.step(now, view).raft == Some(RaftAction::PreVote)
+        });
+        assert_eq!(campaigns, missing_entries > 0);
+    }
+}
+
+/// A client may spend a heartbeat timeout of its own on the same fault, before or after the servers do.
+#[test]
+fn lost_probes_shorten_the_wait_for_the_leader() {
+    let mut cluster = cluster_with(&[]);
+    for link in [(0, 1), (1, 0), (0, 2), (2, 0)] {
+        cluster.faults.links.insert(link, Reach::Small);
+    }
+    cluster.run(SECOND * 3 / 2);
+    assert!(cluster.leadership() > (1, 0));
+    cluster.run(SECOND);
+    assert_eq!(cluster.serving(), [1, 2]);
+}
+
+#[test]
 fn clients_stay_while_slow_disks_replace_a_leader_that_has_exited() {
     let mut cluster = cluster_with(&[(0, Fault::Down), (1, Fault::StuckDisk), (2, Fault::StuckDisk)]);
     for id in [1, 2] {
