@@ -274,7 +274,7 @@ impl Error {
 
     /// Whether a request was rejected because the server's version or the cluster's feature level lacks what it uses.
     pub fn needs_upgrade(&self) -> bool {
-        matches!(self, Self::Rejected(ErrorCode::Version { .. } | ErrorCode::FeatureLevel { .. }))
+        matches!(self, Self::Rejected(error_code) if needs_upgrade(error_code))
     }
 
     /// Whether the request was turned away before the cluster looked for an earlier copy of it.
@@ -355,6 +355,11 @@ pub enum RetryObstacle {
     /// The job is in a state to which a retry does not apply.
     #[error("its state is {0}, and only dead-lettered, retrying and cancelled jobs can be retried")]
     State(JobState),
+}
+
+/// See [`Error::needs_upgrade`].
+pub(crate) fn needs_upgrade(error_code: &ErrorCode) -> bool {
+    matches!(error_code, ErrorCode::Version { .. } | ErrorCode::FeatureLevel { .. })
 }
 
 /// Why a send got no publish ack. The variant says whether the message may have been stored.

@@ -46,7 +46,8 @@ pub struct ClientSettings {
     /// is exact. Default: `true`.
     pub extends_default_timeout: bool,
     /// Time after which an unacked send is reported as unknown. Default: none. The client keeps retrying the send
-    /// afterwards, so sending it again may create a duplicate.
+    /// afterwards, so sending it again may create a duplicate. Without it, a send that needs an upgrade of the cluster is
+    /// still reported after [`Self::timeout`].
     pub send_timeout: Option<Duration>,
     /// Name and version of the application, shown in server logs.
     pub agent: String,

@@ -148,8 +148,8 @@ impl Access {
         self.change(AccessChange::UpdateUser { user: Name::new(user)?, roles, disabled }).await
     }
 
-    /// Sets or removes a user's password, which closes the connections that used the old one. A client that logged in
-    /// with a password may change it without a permission.
+    /// Sets or removes a user's password, which closes the connections that used the old one, and revokes the user's tokens from
+    /// `restante login`. A client that logged in with a password may change it without a permission.
     ///
     /// # Errors
     /// `NotFound`, or `InvalidSetting` unless the password has 8 to 1024 bytes.
@@ -171,7 +171,7 @@ impl Access {
         self.change(AccessChange::ImportUser { user: Name::new(user)?, roles: names(roles)?, hash: hash.into() }).await
     }
 
-    /// Replaces a user's password with one that was hashed elsewhere, which closes the connections that used the old one.
+    /// Replaces a user's password with one that was hashed elsewhere. That has the same effects as [`Access::set_password`].
     ///
     /// # Errors
     /// `NotFound`, or `InvalidSetting` if the hash is malformed or too costly.

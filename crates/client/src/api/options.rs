@@ -124,7 +124,7 @@ impl RetryOptions {
     }
 
     /// The delay after the first failed attempt, which doubles with each further one. The delay of a `retry_after`
-    /// replaces it. Default: 1 s.
+    /// replaces it. [`Self::max_backoff`] limits this delay too, so set both for more than 5 minutes. Default: 1 s.
     pub fn backoff(self, first: Duration) -> Self {
         self.with(Ok(RetrySetting::BackoffMs(millis(first))))
     }

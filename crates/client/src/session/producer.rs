@@ -229,6 +229,11 @@ impl ProducerState {
         self.base + self.slots.len() as u64
     }
 
+    /// Whether its next send uses something that the server's version or the cluster's feature level lacks.
+    pub(super) fn awaits_upgrade(&self) -> bool {
+        self.last_error.as_ref().is_some_and(crate::error::needs_upgrade)
+    }
+
     pub(super) fn has_capacity(&self) -> bool {
         self.slots.len() < self.max_in_flight as usize
     }

@@ -490,6 +490,15 @@ impl ClientSession {
                 self.arm(at);
             }
             SendFailure::Unavailable(error_code) => {
+                if crate::error::needs_upgrade(&error_code) {
+                    if !producer.awaits_upgrade() {
+                        tracing::warn!(error = %error_code, "a producer's sends wait until the cluster is upgraded");
+                    }
+                    // An upgrade may be days away, so these sends time out even without a send timeout.
+                    for slot in &mut producer.slots {
+                        slot.deadline.get_or_insert(now + self.settings.timeout);
+                    }
+                }
                 producer.last_error = Some(error_code);
                 let at = producer.retry_later(now, true);
                 self.arm(at);
@@ -550,7 +559,7 @@ impl ClientSession {
                     due = [due, Some(at)].into_iter().flatten().min();
                 }
             }
-            if let Some(timeout) = timeout {
+            if let Some(timeout) = timeout.or(producer.awaits_upgrade().then_some(self.settings.timeout)) {
                 let is_rejected = producer.last_error.is_some();
                 while let Some(slot) = producer.slot(producer.timed_out_below) {
                     let deadline = if is_rejected { slot.deadline } else { slot.deadline.map(extend) };

@@ -94,6 +94,28 @@ fn unavailable_send_is_retried_after_backoff() {
 }
 
 #[test]
+fn send_above_the_feature_level_times_out_without_a_send_timeout_and_is_still_retried() {
+    use restante_proto::FeatureLevel;
+    let mut harness = Harness::up(ClientSettings { send_timeout: None, ..settings() });
+    let producer = harness.producer(5);
+    harness.send(producer, "x");
+    let error_code = ErrorCode::FeatureLevel { required: FeatureLevel::V0_4, current: FeatureLevel::V0_3 };
+    let began = harness.now;
+    while harness.now < began + settings().timeout {
+        assert_eq!(harness.results(), []);
+        if !harness.commands().is_empty() {
+            failed(&mut harness, 5, 1, SendFailure::Unavailable(error_code.clone()));
+        }
+        harness.advance(ms(250));
+        harness.reply(&Reply::Pong(0));
+    }
+    let [(1, Err(error @ SendError::Unknown(_)))] = &harness.results()[..] else { panic!("the send still waits") };
+    assert!(error.to_string().contains(&error_code.to_string()), "{error}");
+    harness.advance(ms(1000));
+    assert_eq!(sequences(&harness.commands()), [1]);
+}
+
+#[test]
 fn max_in_flight_is_enforced_and_follows_the_quota() {
     let mut small = settings();
     small.max_in_flight = 4;
