@@ -1,5 +1,9 @@
 //! Kills and restarts real server processes under traffic. Correctness is checked against the clients' own journals.
 
+use restante_proto::ErrorCode;
+use restante_proto::wire::client::{Reply, Request};
+
+use crate::support::raw::Raw;
 use crate::support::traffic::{Plan, Traffic, mix, seed};
 use crate::support::{Cluster, wait_for};
 
@@ -133,4 +137,22 @@ async fn stopped_leader_hands_over_and_redirects_clients() {
         assert!(servers.last().map(|server| server.as_str()) != Some(cluster.name(old).as_str()), "{servers:?}");
     }
     cluster.wait_until_equal();
+}
+
+/// A command on such a connection would be redirected, and its client could not tell whether it had taken effect.
+#[test]
+fn idle_connection_from_an_outage_is_redirected_when_the_server_serves_again() {
+    let mut cluster = Cluster::start(3);
+    cluster.kill(1);
+    cluster.kill(2);
+    let mut raw = wait_for("the loss of the leader", || {
+        let mut raw = Raw::silent(&cluster.address(0));
+        (!raw.handshake()).then_some(raw)
+    });
+    cluster.start_server(1);
+    let reply = wait_for("a redirect", || {
+        raw.request(&Request::Ping(1));
+        raw.reply().map(|(reply, _)| reply).filter(|reply| *reply != Reply::Pong(1))
+    });
+    assert_eq!(reply, Reply::Redirect { reason: ErrorCode::NoLeader });
 }

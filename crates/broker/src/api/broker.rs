@@ -227,6 +227,11 @@ impl Broker {
         self.member().and_then(|node| serving(&node.replica, &node.registry))
     }
 
+    /// Waits until the server accepts sessions.
+    pub async fn until_serving(&self) {
+        self.0.process.until_serving().await;
+    }
+
     /// The running node, or why there is none.
     fn member(&self) -> Result<Arc<Node>, String> {
         let process = &self.0.process;

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use restante_runtime::{Disk, Host, Instant};
+use tokio::sync::Notify;
 
 use crate::cluster::bootstrap::Bootstrapper;
 use crate::cluster::takeover::Takeovers;
@@ -34,6 +35,7 @@ pub(crate) struct Process {
     /// Set once the server has stopped for a fork. It then runs no node.
     pub forked: OnceLock<Forked>,
     node: Mutex<Option<Arc<Node>>>,
+    node_changed: Notify,
 }
 
 impl Process {
@@ -54,6 +56,7 @@ impl Process {
             takeovers: Takeovers::default(),
             forked: OnceLock::new(),
             node: Mutex::default(),
+            node_changed: Notify::new(),
         }
     }
 
@@ -70,5 +73,26 @@ impl Process {
 
     pub fn set_node(&self, node: Option<Arc<Node>>) {
         *self.node.lock() = node;
+        self.node_changed.notify_waiters();
+    }
+
+    /// Waits until a node runs and serves clients.
+    pub async fn until_serving(&self) {
+        loop {
+            let node_changed = self.node_changed.notified();
+            let Some(node) = self.node() else {
+                node_changed.await;
+                continue;
+            };
+            let started_serving = node.registry.started_serving.notified();
+            if node.registry.lock().unavailable.is_none() {
+                return;
+            }
+            tokio::select! {
+                biased;
+                () = node_changed => {}
+                () = started_serving => {}
+            }
+        }
     }
 }

@@ -98,6 +98,8 @@ pub(crate) struct SessionRegistry {
     pub outbox_drained: Notify,
     /// Notified on presence changes.
     pub presence: Notify,
+    /// Notified when the server starts to serve clients.
+    pub started_serving: Notify,
     /// Notified when the server stops serving clients.
     pub stopped_serving: Notify,
     /// Notified after each applied entry that leaves an ack, purge, deletion or trim unfinished.
@@ -211,6 +213,7 @@ impl SessionRegistry {
             capacity_turns: Turns::default(),
             outbox_drained,
             presence,
+            started_serving: Notify::new(),
             stopped_serving: Notify::new(),
             trim_unfinished: Notify::new(),
             access_revision: AtomicU64::new(0),
@@ -330,6 +333,8 @@ impl SessionRegistry {
             registry.stop_serving(reason);
             registry.wake();
             self.stopped_serving.notify_waiters();
+        } else {
+            self.started_serving.notify_waiters();
         }
         registry.unavailable = reason;
         registry.watchers.wake_all();

@@ -118,6 +118,9 @@ async fn reject(writer: &mut FrameWriter, error_code: ErrorCode) -> io::Result<(
 
 /// Answers status requests and pings, and redirects on anything else. The status explains why the server is
 /// unavailable.
+///
+/// Once the server serves again, an idle client is redirected too. Otherwise it would learn only from its next command that
+/// this connection is of no use, and could not tell whether that command had taken effect.
 async fn serve_status_only(
     caller: &Caller,
     mut reader: FrameReader,
@@ -131,6 +134,9 @@ async fn serve_status_only(
             biased;
             error_code = caller.revoked() => return runtime::timeout(REVOKED_LINGER, reject(&mut writer, error_code)).await?,
             frame = runtime::timeout(IDLE_TIMEOUT, reader.next()) => frame,
+            () = caller.broker().until_serving() => {
+                return runtime::timeout(WRITE_TIMEOUT, writer.put(REPLY_KIND, &Reply::Redirect { reason })).await?;
+            }
         };
         let Ok(frame) = frame else { return Ok(()) };
         let Some(frame) = frame? else { return Ok(()) };
