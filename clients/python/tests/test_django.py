@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -167,6 +167,40 @@ def test_task_is_enqueued_at_the_commit_under_the_id_it_had(events: list[tuple[s
     assert (received(), len(events), bool(result.enqueued_at)) == (1, 1, True)
     assert note.get_result(id).args == [["before"]]
     assert [job.json() for job in backend().tasks.client.queue("default").peek()] == [{"value": ["before"]}]
+
+
+def test_rejected_enqueue_skips_no_callback() -> None:
+    backend().tasks.queue("mail").create(max_messages=1)
+    to_mail = note.using(queue_name="mail")
+    to_mail.enqueue("fills the queue")
+    ran: list[str] = []
+    with pytest.raises(restante.RejectedError), transaction.atomic():
+        to_mail.enqueue("rejected")
+        transaction.on_commit(lambda: ran.append("callback"))
+        note.enqueue("later")
+    assert (ran, received()) == (["callback"], 1)
+
+
+def test_failed_callback_skips_no_enqueue() -> None:
+    with pytest.raises(ZeroDivisionError), transaction.atomic():
+        note.enqueue("earlier")
+        transaction.on_commit(lambda: 1 / 0)
+        note.enqueue("later")
+    assert received() == 2
+
+
+def test_commit_waits_only_once_for_an_unreachable_cluster(restante_server: Server) -> None:
+    restante_server.stop()
+    ran: list[str] = []
+    with (
+        options(CLIENT={"timeout": 0.2}),
+        pytest.raises(restante.OutcomeUnknownError, match=r"2 later enqueue\(s\)"),
+        transaction.atomic(),
+    ):
+        for value in range(3):
+            note.enqueue(value)
+        transaction.on_commit(lambda: ran.append("callback"))
+    assert ran == ["callback"]
 
 
 @pytest.mark.parametrize(("outer", "inner"), [("default", "default"), ("default", "other"), ("other", "default")])
@@ -354,6 +388,17 @@ def test_own_queue_only_for_a_project(work: Callable[[], None]) -> None:
         work()
         eventually(lambda: "only in its own queue" in (job.info().error or ""))
     assert calls == []
+
+
+@pytest.mark.usefixtures("outbox")
+def test_what_bypasses_the_outbox_is_reported_once(caplog: pytest.LogCaptureFixture) -> None:
+    for is_atomic in [False, True, True]:
+        with transaction.atomic() if is_atomic else nullcontext():
+            note.enqueue(1)
+            prepare(note, 2).enqueue()
+            prepare(note, 3).then(step(note)).enqueue()
+        subjects = [it.partition(" does not go through the outbox")[0] for it in caplog.messages if "outbox" in it]
+        assert subjects == ([f"a prepared call of task {note.module_path}", "a flow"] if is_atomic else [])
 
 
 @pytest.mark.usefixtures("outbox")

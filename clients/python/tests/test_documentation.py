@@ -30,6 +30,7 @@ GUIDES = [
     "reference/tasks",
 ]
 GUIDES += ["how-to/run-python-workers", "how-to/hook-into-python-tasks", "how-to/run-flows"]
+GUIDES += ["how-to/merge-duplicate-jobs", "how-to/limit-a-queue", "how-to/find-and-retry-jobs"]
 DOCUMENTS = [PACKAGE / "README.md", *(REPOSITORY / f"docs/{guide}.md" for guide in GUIDES)]
 
 # The documents name fixed ports, so these tests run one after the other.

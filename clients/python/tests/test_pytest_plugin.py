@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from harness import REPOSITORY, RESTANTE
+from support import Cluster
 
 APPLICATION = """
 import os, subprocess, sys
@@ -60,6 +61,32 @@ def test_worker_takes_no_jobs_of_another_cluster(tmp_path: Path) -> None:
     application = APPLICATION.replace("connect()", "connect('127.0.0.1:1')")
     ended = run(tmp_path, application + "def test_it(restante_worker): restante_worker(tasks)")
     assert "127.0.0.1:1, which is not the test's server" in ended.stdout, ended.stdout
+
+
+def test_client_with_other_servers_is_refused_unless_the_test_allows_it(tmp_path: Path, cluster: Cluster) -> None:
+    code = f"""
+import pytest, restante
+
+real = restante.connect({cluster.servers!r})
+real.queues()
+
+def test_connected_client(restante_server):
+    with pytest.raises(restante.InvalidArgumentError, match="not the test's server"):
+        real.queues()
+
+def test_new_client(restante_server):
+    with pytest.raises(restante.InvalidArgumentError, match="not the test's server"):
+        restante.connect({cluster.servers!r}).queues()
+
+@pytest.mark.restante_other_servers
+def test_allowed(restante_server):
+    real.queues()
+
+def test_without_the_fixture():
+    real.queues()
+"""
+    ended = run(tmp_path, code)
+    assert "4 passed" in ended.stdout, ended.stdout
 
 
 def test_failure_shows_the_log_of_the_server(tmp_path: Path) -> None:

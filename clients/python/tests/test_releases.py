@@ -1,5 +1,6 @@
 """Queue settings and schedules through deploys and rollbacks."""
 
+import functools
 from typing import Any
 
 import pytest
@@ -52,6 +53,8 @@ def test_old_worker_and_producer_undo_nothing(shop: Shop, caplog: pytest.LogCapt
     shop.start(old, 50, application=None)
     shop.start({"billing": MONTHLY}, 5, application=None)
     assert not shop.schedule("retired").info().paused, "the application has no name"
+    [warning] = [it.message for it in caplog.records if "keeps running" in it.message]
+    assert f"schedule {shop.name}.retired of" in warning
     shop.schedule("retired").delete()
     shop.start(old, 50, application=None)
     shop.release(old, 70, application=None).declare("other", queue=shop.name).enqueue()
@@ -111,6 +114,25 @@ def test_ambiguous_cron_line_is_logged_with_its_next_times(shop: Shop, caplog: p
     assert "write +MON" in warning
     assert warning.count("09:00:00") == 5
     assert all(at.weekday() == 0 and at.day <= 7 for at in shop.schedule("meant").info().next)
+
+
+def test_next_times_are_logged_in_the_zone_of_the_schedule(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO", "restante")
+    tasks = shop.release({})
+    tasks.schedule(shop.name, tasks.declare("bill", queue=shop.name).prepare(), cron=DAILY, zone="Asia/Tokyo")
+    with tasks.background_worker():
+        assert caplog.text.count("03:00:00 JST") == 5
+
+
+def test_backoff_above_the_default_maximum_is_reported(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+    queue = shop.client.queue(shop.name)
+    ways: list[Any] = [queue.create, queue.update, functools.partial(restante.Tasks(shop.client).queue, shop.name)]
+    for configure in ways:
+        caplog.clear()
+        configure(backoff=300)
+        configure(backoff=600)
+        configure(backoff=600, max_backoff=600)
+        assert caplog.text.count("set max_backoff too") == 1
 
 
 @pytest.mark.parametrize(("option", "value"), [("application", ""), ("release", 7), ("complete", "no")])

@@ -243,3 +243,19 @@ def test_own_queue_only_for_an_application(client: Client, name: str) -> None:
     with tasks.background_worker([name], concurrency=1, lookup=found.get):
         assert queue.job(queue.send("", headers={"task": "open"}).id).wait(timeout=60).state == "acked"
     assert [message.headers["task"] for message in queue.peek()] == ["restricted", "plain", "foreign"]
+
+
+def test_task_that_runs_from_another_queue_is_reported_once(
+    client: Client, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    tasks = Tasks(client)
+    other = f"{name}-other"
+    tasks.task(name="local", queue=name)(lambda: None)
+    tasks.task(name="unset", queue=other)(lambda: None)
+    tasks.task(name="open", queue=other, own_queue_only=False)(lambda: None)
+    queue = tasks.queue(name)
+    with tasks.background_worker([name, other], concurrency=1):
+        for task in ("local", "unset", "unset", "open"):
+            assert queue.job(queue.send("", headers={"task": task}).id).wait(timeout=60).state == "acked"
+    warnings = [message.split(",")[0] for message in caplog.messages if "own_queue_only" in message]
+    assert warnings == [f"task unset of queue {other} runs from queue {name}"]

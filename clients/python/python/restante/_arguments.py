@@ -1,5 +1,6 @@
 """Brings arguments into the forms that the native module takes."""
 
+import logging
 import os
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -11,6 +12,7 @@ from ._errors import invalid
 from ._types import Address, Bookmark, ConnectOptions, Duration, Start, Tls
 
 DEFAULT_SERVERS = "127.0.0.1:8080,127.0.0.1:8081,127.0.0.1:8082"
+MAX_BACKOFF_SECONDS_DEFAULT = 300.0
 _ADDRESS = re.compile(r"(\[[\w:.%]+\]|[\w.-]+):(?P<port>[0-9]{1,5})")
 
 
@@ -59,6 +61,14 @@ def names(given: str | Iterable[str]) -> list[str]:
 
 def seconds(duration: Duration | None) -> float | None:
     return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
+
+def warn_if_backoff_is_capped(queue: str, settings: Mapping[str, Any]) -> None:
+    """A queue's `max_backoff` shortens the first delay too, which surprises a caller who has not set it."""
+    if settings.get("max_backoff") is None and (seconds(settings.get("backoff")) or 0) > MAX_BACKOFF_SECONDS_DEFAULT:
+        logging.getLogger("restante").warning(
+            "queue %s: the default max_backoff of 5 minutes shortens this backoff; set max_backoff too", queue
+        )
 
 
 def job(name: str, given: Any, expected: str = "a job's handle, a JobRef or flow.last") -> tuple[str, int]:

@@ -6,12 +6,13 @@ import atexit
 import logging
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from . import _native
 from ._arguments import TokenFile
-from ._errors import ForkError
+from ._errors import ForkError, invalid
 from ._polling import wait
 
 log = logging.getLogger("restante")
@@ -50,6 +51,11 @@ class Connection:
 
     def _start(self) -> _native.Client:
         servers, settings = self._configure()
+        if _only_server is not None and servers != [_only_server]:
+            raise invalid(
+                f"this client would connect to {', '.join(servers)}, which is not the test's server; give it no "
+                "servers, so that it reads RESTANTE_SERVERS, or mark the test with restante_other_servers"
+            )
         if _is_token_function("credentials", settings.get("credentials")):
             settings["credentials"] = _token_source(settings["credentials"])
         new = _native.Client(servers, settings)
@@ -95,10 +101,25 @@ def reset_clients_of(server: str) -> None:
             connection.reset()
 
 
+@contextmanager
+def only_server(server: str) -> Iterator[None]:
+    """Disconnects all clients, and lets them connect only to `server`. This keeps a test from a real cluster."""
+    global _only_server
+    _only_server = server
+    try:
+        for connection in list(_connections):
+            if not connection.closed:
+                connection.reset()
+        yield
+    finally:
+        _only_server = None
+
+
 def _is_token_function(name: str, value: object) -> bool:
     return name == "credentials" and callable(value)
 
 
+_only_server: str | None = None
 _connections: weakref.WeakSet[Connection] = weakref.WeakSet()
 # Each with the `_native.forks()` of its process. After a fork by a C program, Python takes the parent's to be alive.
 _watchers: weakref.WeakKeyDictionary[threading.Thread, int] = weakref.WeakKeyDictionary()

@@ -205,7 +205,7 @@ class QueueOptions(RetryOptions, total=False):
     group_concurrency_limit: int | None
     """The most jobs with the same `group` that are leased at once, across all workers. Default: no limit."""
     private_jobs: bool
-    """Whether a user who may only send sees just its own jobs. Default: `True`, but not in a queue from release 0.2."""
+    """Whether a user who may only send sees just its own jobs. Default: `True`."""
     default_task: str | None
     """The task that workers call with the payload and the topic of a message that names no task. Default: none."""
     unique_per_user: bool

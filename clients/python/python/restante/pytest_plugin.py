@@ -148,7 +148,10 @@ def restante_program() -> Path:
 
 @pytest.fixture
 def restante_server(request: pytest.FixtureRequest, restante_program: Path) -> Iterator[Server]:
-    """A new, empty server. Subprocesses reach it, and so does every client that was made without `servers`."""
+    """A new, empty server. Subprocesses reach it, and so does every client that was made without `servers`.
+
+    A client with other servers raises when it is used, unless the test has the marker `restante_other_servers`.
+    """
     with ExitStack() as stack:
         server = Server(restante_program, Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="restante-"))))
         stack.callback(server.stop)
@@ -163,6 +166,8 @@ def restante_server(request: pytest.FixtureRequest, restante_program: Path) -> I
         # A module-level client may be connected to the cluster of the previous environment.
         _background.reset_clients_of(server.address)
         stack.callback(_background.reset_clients_of, server.address)
+        if not request.node.get_closest_marker("restante_other_servers"):
+            stack.enter_context(_background.only_server(server.address))
         yield server
 
 
@@ -190,6 +195,10 @@ def restante_worker(restante_server: Server) -> Iterator[Callable[..., None]]:
             stack.enter_context(tasks.background_worker(queues, **{"grace": 5, **options}))
 
         yield start
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "restante_other_servers: clients may reach other servers than restante_server")
 
 
 @pytest.hookimpl(wrapper=True)

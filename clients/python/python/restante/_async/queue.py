@@ -34,11 +34,14 @@ class Queue(Subscriber):
         task worker has declared for its release are left alone.
         """
         defaults = await self._tasks._async_enqueuer.defaults_if_missing(self.name) if self._tasks else None
-        return bool(await self._call("create", {**(defaults or {}), **options}))
+        is_new = await self._call("create", {**(defaults or {}), **options})
+        _arguments.warn_if_backoff_is_capped(self.name, options)
+        return bool(is_new)
 
     async def update(self, **options: Unpack[QueueOptions]) -> None:
         """Changes all of the given settings, or none. They apply to the stored messages too."""
         await self._call("update", options)
+        _arguments.warn_if_backoff_is_capped(self.name, options)
 
     async def pause(self) -> None:
         """Stops leasing messages. The queue still accepts them, and running leases continue."""

@@ -57,8 +57,8 @@ class OutboxStatus:
     oldest: timedelta | None
     """The age of the oldest one."""
     stranded: Mapping[str, int] = field(default_factory=dict, hash=False)
-    """By schema, the jobs in other tables of the outbox's name, which the other attributes do not count. Release 0.3
-    wrote a tenant's jobs there, and no relay reads them."""
+    """By schema, the jobs in other tables of the outbox's name, which the other attributes do not count. No relay
+    reads them."""
     advice: str | None = None
     """The call that gets the `stranded` jobs sent, if there are any."""
 

@@ -58,7 +58,10 @@ class Access(Handle):
         self._request("set_disabled", user, disabled)
 
     def set_password(self, user: str, password: str | None) -> None:
-        """Sets or removes a password of 8 to 1,024 bytes. A client that logged in with one may change its own."""
+        """Sets or removes a password of 8 to 1,024 bytes. A client that logged in with one may change its own.
+
+        That closes the connections that used the old password, and revokes the user's tokens from `restante login`.
+        """
         self._request("set_password", user, password)
 
     def delete_user(self, name: str) -> None:

@@ -123,8 +123,7 @@ class Job(Nackable):
     def decline(self, reason: object, *, build: str | None = None) -> Pending[None]:
         """Leaves a job that this code cannot run to a worker that can, without counting the attempt.
 
-        It is dead-lettered once no worker has been able to take it for the queue's `decline_timeout`. Until all servers
-        run 0.3, it is postponed by 5 s instead.
+        It is dead-lettered once no worker has been able to take it for the queue's `decline_timeout`.
 
         Args:
             reason: What this code lacks. The first 256 bytes are stored.
@@ -165,9 +164,9 @@ class Job(Nackable):
 class JobHandle(Handle):
     """Follows a job by its id, from any process. Only a queue with a `result_ttl` remembers how a job ended.
 
-    Reading needs the permission to send to the queue or to consume it. Changing the job needs `manage`, but from
-    feature level 4 its sender may cancel it. The methods raise `NotFoundError` if the queue is missing, has never had
-    the id, or keeps the job private.
+    Reading needs the permission to send to the queue or to consume it. Changing the job needs `manage`, but its
+    sender may cancel it. The methods raise `NotFoundError` if the queue is missing, has never had the id, or keeps the
+    job private.
 
     `info`, `wait` and `result` follow a debounced job to the one that has replaced it. The other methods do not.
 

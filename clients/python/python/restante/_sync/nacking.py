@@ -29,7 +29,7 @@ class Nackable(Ackable):
             error: A text, or an exception with its traceback. A queue stores 8 KiB of it as the message's `last_error`,
                 and an inbox 256 bytes.
             delay: Replaces the backoff.
-            max_attempts: Replaces the limit of attempts. Until all servers run 0.3, it can only lower that.
+            max_attempts: Replaces the limit of attempts.
         """
         return Pending(self._inner.retry(None if error is None else describe(error), delay, max_attempts), nothing)
 

@@ -36,11 +36,14 @@ class Queue(Subscriber):
         task worker has declared for its release are left alone.
         """
         defaults = self._tasks._enqueuer.defaults_if_missing(self.name) if self._tasks else None
-        return bool(self._call("create", {**(defaults or {}), **options}))
+        is_new = self._call("create", {**(defaults or {}), **options})
+        _arguments.warn_if_backoff_is_capped(self.name, options)
+        return bool(is_new)
 
     def update(self, **options: Unpack[QueueOptions]) -> None:
         """Changes all of the given settings, or none. They apply to the stored messages too."""
         self._call("update", options)
+        _arguments.warn_if_backoff_is_capped(self.name, options)
 
     def pause(self) -> None:
         """Stops leasing messages. The queue still accepts them, and running leases continue."""

@@ -24,7 +24,6 @@ from ._outbox import Outbox
 from ._project import Project
 from ._records import KEYED_ID_PREFIX, Record
 from ._task import RestanteTask
-from ._transactions import after_commit
 
 P = ParamSpec("P")
 
@@ -104,11 +103,11 @@ class RestanteBackend(BaseTaskBackend):
             outbox.on_commit(announce)
 
         if not (outboxes := project.outboxes):
-            after_commit(send)
+            project._transactions.after_commit(send)
         elif outbox := next((outbox for outbox in outboxes if outbox.in_transaction), None):
             store(outbox)
         else:
-            after_commit(lambda: store(outboxes[0]))
+            project._transactions.after_commit(lambda: store(outboxes[0]))
         return result
 
     def outbox_status(self) -> dict[str, OutboxStatus]:

@@ -27,7 +27,7 @@ class Options(_Section):
     OUTBOX: pydantic.StrictBool | list[str] = False
     OUTBOX_SCHEMA: str | None = pydantic.Field(default=None, min_length=1)
     TASK_OPTIONS: dict[str, dict[str, Any]] = {}
-    OWN_QUEUE_ONLY: pydantic.StrictBool = False
+    OWN_QUEUE_ONLY: pydantic.StrictBool | None = None
     NEGATIVE_PRIORITIES: bool = False
     APPLICATION: str | None = None
     RELEASE: str | None = None

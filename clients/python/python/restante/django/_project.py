@@ -20,10 +20,11 @@ from .._message import native_options
 from ..tasks import Call, FlowHandle, Step, Tasks, TaskWorkerOptions
 from ..tasks._flow_plan import FlowPlan
 from ..tasks._options import merge
-from . import _attempt, _discovery, _format, _options, _task, _transactions
+from . import _attempt, _discovery, _format, _options, _task
 from ._api import Task
 from ._outbox import TYPES, Outbox
 from ._records import Record, Records, log
+from ._transactions import Transactions
 
 
 class Project(Tasks):
@@ -66,6 +67,7 @@ class Project(Tasks):
         self.records = Records(self.client, records.topic, records.max_age, records.max_bytes) if records else None
         schema = self.options.OUTBOX_SCHEMA
         self._outboxes = [Outbox(self, alias, it, schema, self.records) for it in self._outbox_databases()]
+        self._transactions = Transactions(lambda: bool(self.outboxes))
         self.around_task(functools.partial(_attempt.around, self))
         # Declaring a task builds a schema, which takes longer than enqueueing it.
         self.declared = functools.cache(self.declare)
@@ -127,13 +129,14 @@ class Project(Tasks):
             deliver_at=_format.run_after(task),
             **of_job,
         )
-        outgoing._transactions = _transactions
+        outgoing._transactions = self._transactions
         if outgoing._is_unique:
             outgoing._defaults = _format.defaults(task)
         return outgoing.prepare(**arguments)
 
     def _send_flow(self, plan: FlowPlan, handle: FlowHandle[Any]) -> None:
-        _transactions.after_commit(functools.partial(super()._send_flow, plan, handle))
+        self._transactions.warn_if_outbox_is_bypassed(["a flow"])
+        self._transactions.after_commit(functools.partial(super()._send_flow, plan, handle))
 
     async def _asend_flow(self, plan: FlowPlan, handle: FlowHandle[Any]) -> None:
         """Like Django's `aenqueue`, this uses the thread that has the caller's database connections."""
@@ -175,7 +178,7 @@ class Project(Tasks):
 
     def _build_parts(self) -> Iterator[object]:
         for task in _discovery.all_tasks():
-            yield f"{task.module_path} {task.queue_name} {self._is_restricted(self.options_of(task).settings)}"
+            yield f"{task.module_path} {task.queue_name} {bool(self._is_restricted(self.options_of(task).settings))}"
             yield task.func
 
     def run_worker(

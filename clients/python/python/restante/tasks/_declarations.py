@@ -9,7 +9,9 @@ import os
 import threading
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from datetime import UTC, tzinfo
 from typing import Any
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from .. import _arguments
 from .._errors import (
@@ -40,6 +42,14 @@ def name_option(option: str, value: str | None) -> str | None:
         source = variable if value is None else f"argument '{option}'"
         raise invalid(f"{source} must be 1 to 255 bytes of printable text, not {name!r}")
     return name
+
+
+def _time_zone(name: str) -> tzinfo:
+    """Falls back to UTC, because a small image may have no time zone data."""
+    try:
+        return ZoneInfo(name)
+    except (ZoneInfoNotFoundError, ValueError):
+        return UTC
 
 
 class Declarations(Handle):
@@ -123,7 +133,22 @@ class Declarations(Handle):
         self._declare_schedules()
         if paused := self._request("release_finish", self._id, self._is_complete):
             log.warning("%s omits %d schedule(s), now paused; see `restante schedule list`", self._title, paused)
+        if self._is_complete and not self._tasks.application:
+            self._warn_of_omitted_schedules()
         self._must_declare = False
+
+    def _warn_of_omitted_schedules(self) -> None:
+        """The cluster pauses them only for a named application, because they could be another program's."""
+        for info in self._tasks.client.schedules():
+            is_related = info.release and not info.application and info.to.kind == "queue"
+            if is_related and info.to.name in self._queues and not info.paused and info.name not in self._schedules:
+                log.warning(
+                    "schedule %s of release %s keeps running, although %s omits it; delete it, or give Tasks an "
+                    "application name to have such schedules paused",
+                    info.name,
+                    info.release,
+                    self._title,
+                )
 
     def _declare_schedules(self) -> None:
         for name, (call, options) in self._schedules.items():
@@ -150,7 +175,8 @@ class Declarations(Handle):
     def _log_times(self, name: str) -> None:
         with suppress(NotFoundError):
             info = self._tasks.client.schedule(name).info()
-            times = "next at " + ", ".join(f"{at:%a %Y-%m-%d %H:%M:%S}" for at in info.next) + " UTC"
+            zone = _time_zone(info.zone or "UTC")
+            times = "next at " + ", ".join(f"{at.astimezone(zone):%a %Y-%m-%d %H:%M:%S %Z}" for at in info.next)
             text = ". ".join(["paused" if info.paused else times, *(f"Note that {it}" for it in info.warnings)])
             level = logging.WARNING if info.warnings else logging.INFO
             log.log(level, "schedule %s, %s (%s): %s", name, info.cron, info.zone, text)

@@ -91,7 +91,7 @@ class Flow(Runnable[R]):
 
         Raises:
             TypeError, InvalidArgumentError: An option is not valid, or a job is unique. The text names it.
-            RejectedError: A job was not stored, for example because its queue is full or a server runs release 0.2.
+            RejectedError: A job was not stored, for example because its queue is full.
         """
         plan = FlowPlan(self._stages, self._tasks._scoped_flow(options))
         handle = self._handle(plan)

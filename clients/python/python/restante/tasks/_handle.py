@@ -252,8 +252,8 @@ class FlowHandle(Generic[R]):
     def progress(self) -> FlowProgress:
         """Counts the jobs by state. It reads them all, so poll a large flow sparingly.
 
-        It includes the calls and flows that the jobs have returned; for inner steps, that needs feature level 4. It
-        leaves out the jobs before a step that its queue has forgotten, and those that the user may not read.
+        It includes the calls and flows that the jobs have returned. It leaves out the jobs before a step that its
+        queue has forgotten, and those that the user may not read.
         """
         return FlowReader(self._connection).progress(self._key)
 
@@ -264,7 +264,7 @@ class FlowHandle(Generic[R]):
     def cancel(self) -> None:
         """Cancels all jobs that have not ended, also running ones and those that its jobs have continued with.
 
-        The user must have sent the flow, or have `manage` on its queues, which it always needs below feature level 4.
+        The user must have sent the flow, or have `manage` on its queues.
         Once it has begun to cancel, it waits through outages. It raises a rejection only after the remaining jobs.
         """
         FlowReader(self._connection).cancel(self._key)

@@ -51,7 +51,13 @@ class Plan:
         self.on_ready = Hook("on_ready", given["on_ready"]) if "on_ready" in given else None
         self._found = dict(tasks._implemented)
         # The tasks that need no call of `find`.
-        self.unrestricted = {name: it for name, it in self._found.items() if not tasks._is_restricted(it.settings)}
+        self.unrestricted = {
+            name: task
+            for name, task in self._found.items()
+            if tasks._is_restricted(task.settings) is False or self.queues == [task.queue]
+        }
+        # The tasks and queues that `_warn_of_other_queue` has reported.
+        self._warned: set[tuple[str, str]] = set()
         self._policies: dict[str, tuple[float, int | None]] = {}
         self._check(set(registered))
         # This reads the source files now, before a deploy can replace them.
@@ -87,9 +93,9 @@ class Plan:
 
     def _task_parts(self) -> Iterable[object]:
         for name, task in sorted(self._found.items()):
-            yield name, self.tasks._is_restricted(task.settings) and task.queue, task.function, task._codec.schema
+            yield name, bool(self.tasks._is_restricted(task.settings)) and task.queue, task.function, task._codec.schema
         # This also applies to the tasks of a lookup.
-        yield self.tasks._own_queue_only
+        yield bool(self.tasks._own_queue_only)
         # A hook can decline jobs too.
         yield [hook.function for hook in self.tasks._around]
 
@@ -97,12 +103,27 @@ class Plan:
         """Raises `Decline` if this worker cannot run the job, or `ValueError` if its payload is malformed as well."""
         try:
             task = self._found.get(name) or self._look_up(name)
-            if self.tasks._is_restricted(task.settings) and job.queue != task.queue:
-                raise Decline(f"it runs only in its own queue, {task.queue}")
+            if job.queue != task.queue:
+                is_restricted = self.tasks._is_restricted(task.settings)
+                if is_restricted:
+                    raise Decline(f"it runs only in its own queue, {task.queue}")
+                if is_restricted is None:
+                    self._warn_of_other_queue(name, task.queue, job.queue)
             return task
         except (Decline, AttributeError, ImportError, LookupError, TypeError, ValueError) as error:
             check_object(job.payload)
             raise Decline(str(error) if type(error) in (Decline, ValueError) else _handling.describe(error)) from None
+
+    def _warn_of_other_queue(self, name: str, own: str, other: str) -> None:
+        if (name, other) not in self._warned:
+            self._warned.add((name, other))
+            log.warning(
+                "task %s of queue %s runs from queue %s, so everyone who may send there can run it; "
+                "set own_queue_only=True to decline such jobs, or False to allow them",
+                name,
+                own,
+                other,
+            )
 
     def _look_up(self, name: str) -> Implemented[..., Any]:
         function = self._lookup(name) if self._lookup else None

@@ -55,7 +55,7 @@ class Tasks(Application):
             Default: `RESTANTE_RELEASE`, or a hash of the declarations.
         complete: Pass `False` if some workers load only a part of the application's schedules and queue settings.
         own_queue_only: Workers decline a task's jobs in any queue but its own, so the permission to send to one queue
-            does not reach the tasks of another. A task can override this.
+            does not reach the tasks of another. A task can override this. By default, they run such jobs and warn once.
 
     Attributes:
         client: The client, in the blocking API.
@@ -68,11 +68,12 @@ class Tasks(Application):
         application: str | None = None,
         release: str | None = None,
         complete: bool = True,
-        own_queue_only: bool = False,
+        own_queue_only: bool | None = None,
     ) -> None:
         if not isinstance(client, Client | async_client.Client | None):
             raise TypeError(f"argument 'client': expected the result of restante.connect, not {type(client).__name__}")
-        for name, flag in {"complete": complete, "own_queue_only": own_queue_only}.items():
+        flags = {"complete": complete, "own_queue_only": False if own_queue_only is None else own_queue_only}
+        for name, flag in flags.items():
             if not isinstance(flag, bool):
                 raise TypeError(f"argument '{name}': expected a bool, not {type(flag).__name__}")
         application = name_option("application", application)
@@ -188,6 +189,7 @@ class Tasks(Application):
         if settings:
             self._settings[name] = {**self._settings.get(name, {}), **settings}
             self._declared.discard(name)
+            _arguments.warn_if_backoff_is_capped(name, self._settings[name])
         return self._declaring_handle(name)
 
     def schedule(

@@ -27,7 +27,7 @@ class Sender:
     """A base of `Tasks`. It has the connection, and declares each queue with its settings before the first send."""
 
     _key_scope: Hook | None = None
-    _own_queue_only = False
+    _own_queue_only: bool | None = None
 
     def __init__(self, connection: Connection, before_enqueue: list[Hook]) -> None:
         self._connection = connection
@@ -38,8 +38,8 @@ class Sender:
         self._enqueuer = enqueuing.Enqueuer(connection, self._settings, QUEUE_DEFAULTS, self._declared)
         self._async_enqueuer = async_enqueuing.Enqueuer(connection, self._settings, QUEUE_DEFAULTS, self._declared)
 
-    def _is_restricted(self, settings: Settings) -> bool:
-        """Whether a task with these settings runs only in its own queue."""
+    def _is_restricted(self, settings: Settings) -> bool | None:
+        """Whether a task with these settings runs only in its own queue, or `None` if that was not chosen."""
         return self._own_queue_only if settings.own_queue_only is None else settings.own_queue_only
 
     def _current_scope(self) -> str:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from .. import _arguments
+from .._arguments import MAX_BACKOFF_SECONDS_DEFAULT
 from .._errors import InvalidArgumentError, PermanentFailure, Retry, invalid
 from . import _options
 from ._options import TaskSettings
@@ -14,7 +15,6 @@ from ._options import TaskSettings
 # The defaults of a queue's retry policy.
 MAX_ATTEMPTS_DEFAULT = 5
 _BACKOFF_SECONDS_DEFAULT = 1.0
-_MAX_BACKOFF_SECONDS_DEFAULT = 300.0
 _JITTER = 0.25
 
 _ATTEMPTS_MAX = 2**31 - 1
@@ -69,5 +69,5 @@ class Settings:
         if self.backoff is None and self.max_backoff is None:
             return None
         first = _BACKOFF_SECONDS_DEFAULT if self.backoff is None else self.backoff
-        longest = max(first, _MAX_BACKOFF_SECONDS_DEFAULT) if self.max_backoff is None else self.max_backoff
+        longest = max(first, MAX_BACKOFF_SECONDS_DEFAULT) if self.max_backoff is None else self.max_backoff
         return min(first * 2.0 ** min(attempt - 1, _DOUBLINGS_MAX), longest) * (1 - _JITTER * random.random())
