@@ -1,4 +1,4 @@
-import { type CallOptions, checkInteger, checkOptions, checkType } from "./arguments.js";
+import { type CallOptions, checkInteger, checkOptions, checkType, show } from "./arguments.js";
 import { invalid, NotFoundError } from "./errors.js";
 import { QUEUE_SETTINGS } from "./generated/openapi.js";
 import { type Context, Recipient } from "./handle.js";
@@ -84,12 +84,24 @@ export class Queue extends Recipient {
    * lasts until the program declares another value for that setting.
    */
   async declare(settings: QueueSettings = {}, { signal }: CallOptions = {}): Promise<QueueInfo> {
-    return camel(await this.call<Wire["Queue"]>("declaring", "PUT", "", { body: encodeSettings(settings), signal }));
+    return this.#configure("declaring", "PUT", settings, signal);
   }
 
   /** Changes all of the given settings, or none. They apply to the stored messages too. */
   async update(settings: QueueSettings, { signal }: CallOptions = {}): Promise<QueueInfo> {
-    return camel(await this.call<Wire["Queue"]>("updating", "PATCH", "", { body: encodeSettings(settings), signal }));
+    return this.#configure("updating", "PATCH", settings, signal);
+  }
+
+  async #configure(verb: string, method: "PUT" | "PATCH", given: QueueSettings, signal?: AbortSignal) {
+    const info: QueueInfo = camel(
+      await this.call<Wire["Queue"]>(verb, method, "", { body: encodeSettings(given), signal }),
+    );
+    const { backoffMs, maxBackoffMs } = info.settings;
+    if (given.backoffMs !== undefined && given.maxBackoffMs === undefined && backoffMs > maxBackoffMs) {
+      const problem = `maxBackoffMs shortens every delay to ${maxBackoffMs} ms; set it along with backoffMs`;
+      this.context.transport.warn(`queue ${show(this.name)}: ${problem}`);
+    }
+    return info;
   }
 
   /** Stops leasing messages. The queue still accepts them, and running jobs continue. */

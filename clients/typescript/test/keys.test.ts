@@ -122,6 +122,17 @@ for (const kept of [604_800_000, null]) {
   });
 }
 
+test("a task that runs from another queue is reported once, unless ownQueueOnly is set", async (t) => {
+  const client = cluster.connect(t);
+  const tasks = new Tasks(client, { queues: { outer: {} } });
+  const unset = tasks.task("unset", () => {}, { queue: "inner" });
+  const open = tasks.task("open", () => {}, { queue: "inner", ownQueueOnly: false });
+  for (const task of [unset, unset, open]) await task.enqueue({}, { queue: "outer" });
+  await tasks.worker({ queues: ["outer"], maxJobs: 3 }).run();
+  const warnings = client.warnings.filter((warning) => warning.includes("ownQueueOnly"));
+  assert.match(warnings.join("\n"), /^.*task "unset" of queue "inner" runs from queue "outer".*$/);
+});
+
 test("ownQueueOnly applies to a whole application, unless a task overrides it", async (t) => {
   const client = cluster.connect(t);
   const tasks = new Tasks(client, { ownQueueOnly: true, queues: { public: {} } });

@@ -29,6 +29,7 @@ test("an old worker or producer undoes nothing", async (t) => {
   const old = () => release({ billing: DAILY, retired: DAILY }, 50);
   await old().worker().start();
   await release({ billing: MONTHLY }, 5).worker().start();
+  assert.match(warnings.join("\n"), /^.*schedule "unnamed.retired" of release \w+ keeps running.*$/);
   await client.schedule("unnamed.retired").delete();
   await old().worker().start();
   await old().putSchedules();
@@ -53,6 +54,24 @@ test("an ambiguous cron line is logged with its next times, and a wrong option i
   const { release, warnings } = application(t, "copied");
   await release({ copied: "0 9 1-7 * MON", meant: "0 9 1-7 * +MON" }).putSchedules();
   assert.equal(warnings.length, 1);
-  assert.match(warnings.join(), /(T09:00:00.*){5}write \+MON/);
+  assert.match(warnings.join(), /( 0?9:00:00 UTC.*){5}write \+MON/);
   assert.throws(() => release({}, 1, { application: "" }), /application/);
+});
+
+test("the next times are in the zone of the schedule", async (t) => {
+  const client = cluster.connect(t);
+  const tasks = new Tasks(client);
+  tasks.schedule("tokyo", tasks.declare("bill", { queue: "tokyo" }), {}, { cron: "0 9 1-7 * MON", zone: "Asia/Tokyo" });
+  await tasks.putSchedules();
+  assert.match(client.warnings.join(), /( 0?9:00:00 GMT\+9.*){5}/);
+});
+
+test("a backoff above the queue's maximum is reported", async (t) => {
+  const client = cluster.connect(t);
+  const queue = client.queue("capped");
+  await queue.declare({ backoffMs: 600_000 });
+  await queue.update({ backoffMs: 700_000 });
+  await queue.update({ backoffMs: 800_000, maxBackoffMs: 900_000 });
+  await queue.update({ backoffMs: 900_000 });
+  assert.match(client.warnings.join("\n"), /^(.*shortens every delay to 300000 ms.*\n?){2}$/);
 });

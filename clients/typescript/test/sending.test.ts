@@ -53,6 +53,7 @@ test("wrong addresses fail without waiting for the timeout, and are named", asyn
   const client = cluster.connect(t, { servers, timeoutMs: 2 ** 30 });
   const message = new RegExp(`${servers[0]}: connect ECONNREFUSED.*${servers[1]}.*not from Restante`);
   await assert.rejects(client.queue("q").send("x"), { name: "UnavailableError", message });
+  await assert.rejects(cluster.connect(t, { servers: servers[0] }).queues(), /knows only this address/);
   await cluster.connect(t, { servers: [...servers, server] }).queues();
 });
 

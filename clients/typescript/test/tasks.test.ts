@@ -81,6 +81,18 @@ test("an old worker leaves new tasks and arguments to a new one, at no cost", as
   for (const job of jobs) assert.deepEqual([await job.result(), (await job.info()).attempts], ["new", 0]);
 });
 
+test("an argument that a schema removes is reported once, unless it is renamed", async (t) => {
+  const client = cluster.connect(t);
+  const queue = "stripped";
+  const old = new Tasks(client);
+  const input = z.object({ to: z.string() }).transform(({ to }) => ({ recipient: to }));
+  old.task("mail", ({ recipient }) => recipient, { queue, input });
+  await old.worker().start();
+  const mail = new Tasks(client).declare<{ to: string; language: string }, string>("mail", { queue });
+  for (const to of ["kim", "lee"]) assert.equal(await (await mail.enqueue({ to, language: "fr" })).result(), to);
+  assert.match(client.warnings.join("\n"), /^.*task "mail" runs without the argument "language".*$/);
+});
+
 test("a task can be routed to another queue, unless it is restricted to its own", async (t) => {
   const client = cluster.connect(t);
   const tasks = new Tasks(client, { queues: { open: { declineTimeoutMs: 1000 } } });

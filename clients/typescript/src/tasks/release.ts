@@ -159,9 +159,24 @@ export class Release {
     }
     const body = { complete: (await this.#declareSchedules(path)) && complete };
     const { paused } = await this.#request<Wire["Declared"]>("POST", `${path}/finish`, { body });
+    if (body.complete && !application) await this.#warnOfOmittedSchedules();
     this.#mustDeclare = false;
     if (paused > 0) {
       this.#transport.warn(`${this.#title} omits ${paused} schedule(s), now paused; see \`restante schedule list\``);
+    }
+  }
+
+  /** The cluster pauses them only for a named application, because they could be another program's. */
+  async #warnOfOmittedSchedules(): Promise<void> {
+    const { queues, schedules } = this.#manifest;
+    for (const { name, to, status } of await this.#client.schedules({ signal: this.#signal })) {
+      const { declaredBy, paused } = status;
+      const feedsOwnQueue = typeof to === "object" && "queue" in to && queues.has(to.queue);
+      if (!feedsOwnQueue || !declaredBy || declaredBy.application || paused || schedules.has(name)) continue;
+      this.#transport.warn(
+        `schedule ${show(name)} of release ${declaredBy.release} keeps running, although ${this.#title} omits it; ` +
+          "delete it, or give Tasks an application name to have such schedules paused",
+      );
     }
   }
 
@@ -185,7 +200,7 @@ export class Release {
     try {
       const { cron, zone, next, warnings } = await this.#client.schedule(name).info({ signal: this.#signal });
       if (!warnings) return;
-      const times = next.length > 0 ? `next at ${next.join(", ")}` : "paused";
+      const times = next.length > 0 ? `next at ${next.map((at) => inZone(at, zone)).join(", ")}` : "paused";
       this.#transport.warn(`schedule ${show(name)}, ${cron} (${zone}): ${[times, ...warnings].join(". Note that ")}`);
     } catch (error) {
       if (!(error instanceof NotFoundError)) throw error;
@@ -201,6 +216,16 @@ export class Release {
 
   #request<T>(method: Request["method"], path: string, rest: Partial<Request> = {}): Promise<T> {
     return this.#transport.request({ action: `declaring ${this.#title}`, ...rest, method, path, signal: this.#signal });
+  }
+}
+
+/** Formats an instant as a clock in `zone` shows it, or in UTC if the platform does not know that zone. */
+function inZone(instant: string, zone: string | null | undefined): string {
+  try {
+    // Swedish dates have the order of ISO 8601.
+    return new Date(instant).toLocaleString("sv", { timeZone: zone ?? "UTC", timeZoneName: "short" });
+  } catch {
+    return instant;
   }
 }
 

@@ -14,18 +14,20 @@ import type { Job, JobContext, Run } from "../worker/job.js";
 import type { JobPolicy } from "../worker/policy.js";
 import { ACK, checkResultSize, DeadLetter, Decline, isFailure, type Settlement } from "../worker/verdicts.js";
 import type { Hooks, TaskRun } from "./hooks.js";
-import { type Schema, validate } from "./schema.js";
+import { ignoresKey, type Schema, validate } from "./schema.js";
 import type { UniquenessOptions } from "./uniqueness.js";
 
 /** How long a queue's limit on attempts is cached, in milliseconds. */
 const LIMIT_CACHE_MS = 10_000;
+/** How many of the arguments that schemas have removed are remembered and reported. */
+const DROPPED_ARGUMENTS_MAX = 1000;
 
 export interface TaskOptions<Input = never> extends JobPolicy, UniquenessOptions<Input> {
   /** Default: `default`. */
   queue?: string | undefined;
   /**
    * Workers decline its jobs in any other queue, so the permission to send to one of those does not reach it. Default:
-   * that of `Tasks`.
+   * that of `Tasks`. If neither is set, workers run such jobs and warn once.
    */
   ownQueueOnly?: boolean | undefined;
   /** Its handler may return the handle of a flow. A step that follows it then waits for that flow too. */
@@ -66,6 +68,9 @@ class Context implements TaskContext {
 
 export class Runner {
   readonly #limits = new Map<string, { until: number; limit: Promise<number | undefined> }>();
+  /** The warnings that `#find` has given. */
+  readonly #otherQueues = new Set<string>();
+  readonly #droppedArguments = new Set<string>();
 
   constructor(
     private readonly client: Client,
@@ -111,7 +116,22 @@ export class Runner {
       if (error instanceof InvalidArgumentError) throw new Decline(error.message);
       return this.#fail(task.name, job, run, error);
     }
+    // A default task need not use the topic that it gets with each payload.
+    if (job.headers.task !== undefined && isObject(input)) {
+      const dropped = Object.keys(given as object).filter((key) => !(key in (input as object)));
+      for (const key of dropped) void this.#warnIfIgnored(task.name, schema, given as object, key);
+    }
     return this.#call(task, job, run, input);
+  }
+
+  /** Warns once of an argument that a schema removes. During a deploy, it may be one that only newer code knows. */
+  async #warnIfIgnored(task: string, schema: Schema, given: object, key: string): Promise<void> {
+    const subject = `task ${show(task)} runs without the argument ${show(key)}`;
+    if (this.#droppedArguments.has(subject) || this.#droppedArguments.size >= DROPPED_ARGUMENTS_MAX) return;
+    this.#droppedArguments.add(subject);
+    if (!(await ignoresKey(schema, given, key))) return;
+    const advice = "make the schema strict to leave such jobs to a worker that knows the argument";
+    this.client.context.transport.warn(`${subject}, which its schema removes; ${advice}`);
   }
 
   #call({ name, handler }: Implementation, job: Job, run: Run, input: unknown): unknown {
@@ -129,8 +149,13 @@ export class Runner {
   #find(name: string, job: Job): Implementation {
     const task = this.tasks.get(name);
     if (!task) throw new Decline(`unknown task ${show(name)}: this worker does not define it`);
-    if (task.ownQueueOnly && job.queue !== task.queue) {
-      throw new Decline(`task ${show(name)} runs only in its own queue ${show(task.queue)}`);
+    if (job.queue === task.queue || task.ownQueueOnly === false) return task;
+    if (task.ownQueueOnly) throw new Decline(`task ${show(name)} runs only in its own queue ${show(task.queue)}`);
+    const subject = `task ${show(name)} of queue ${show(task.queue)} runs from queue ${show(job.queue)}`;
+    if (!this.#otherQueues.has(subject)) {
+      this.#otherQueues.add(subject);
+      const advice = "set ownQueueOnly to true to decline such jobs, or to false to allow them";
+      this.client.context.transport.warn(`${subject}, so everyone who may send there can run it; ${advice}`);
     }
     return task;
   }

@@ -22,6 +22,15 @@ export function validate(task: string, schema: Schema, value: unknown): unknown 
   return result instanceof Promise ? result.then((it) => unwrap(task, it)) : unwrap(task, result);
 }
 
+/** Whether the schema accepts any value for `key`, and so does not use it, as opposed to renaming it. */
+export async function ignoresKey(schema: Schema, given: object, key: string): Promise<boolean> {
+  try {
+    return !(await schema["~standard"].validate({ ...given, [key]: Symbol(key) })).issues;
+  } catch {
+    return false;
+  }
+}
+
 function unwrap(task: string, result: Validation<unknown>): unknown {
   if (!result.issues) return result.value;
   const issues = result.issues.map(({ path = [], message }) => {

@@ -24,7 +24,7 @@ import { checkUniqueness, UNIQUENESS_OPTIONS } from "./uniqueness.js";
 export interface TasksOptions extends DeclarationOptions {
   /**
    * Workers decline a task's jobs in any queue but its own, so the permission to send to one queue does not reach the
-   * tasks of another. A task can override this. Default: false.
+   * tasks of another. A task can override this. By default, workers run such jobs and warn once.
    */
   ownQueueOnly?: boolean | undefined;
 }

@@ -35,6 +35,7 @@ const WRONG_CLUSTER_ATTEMPTS = 8;
 const TLS_CODE = /CERT|^UNABLE_TO_|^ERR_(TLS|SSL)_|^EPROTO$/;
 const TLS_SETTINGS =
   "Check RESTANTE_CA, RESTANTE_CERT, RESTANTE_CERT_KEY and RESTANTE_TLS, or the option tls of connect";
+const ONE_ADDRESS = "The client knows only this address; to fail over, give it all servers or a load balancer";
 
 export const LOG_LEVELS = ["debug", "info", "warning", "error"] as const;
 export type LogLevel = (typeof LOG_LEVELS)[number];
@@ -281,7 +282,7 @@ export class Transport {
           ![...failures.values()].some((failure) => failure instanceof Silence);
         const pause = count < this.#servers.length ? 0 : backoff(count - this.#servers.length);
         if (isMisconfigured || (isUnknown && effect === "once") || performance.now() + pause >= deadline()) {
-          throw final(summarize(action, error, failures));
+          throw final(summarize(action, error, failures, this.#servers.length));
         }
         await sleep(pause, call.signal);
       }
@@ -343,13 +344,14 @@ export function uploadMs(length: number): number {
 }
 
 /** The error of a call whose attempts have all failed. */
-function summarize(action: string, last: unknown, failures: Map<Server, unknown>): RestanteError {
+function summarize(action: string, last: unknown, failures: Map<Server, unknown>, servers: number): RestanteError {
   if (last instanceof RestanteError && last.problem?.status === 429) return last;
   const causes = [...failures].map(([server, error]) => {
     return `${server.url}: ${messageOf(error).replace(`${action}: `, "")}`;
   });
   const problem = last instanceof RestanteError ? last.problem : undefined;
-  const advice = [...failures.values()].some(isTlsFailure) ? `. ${TLS_SETTINGS}` : "";
+  let advice = servers === 1 ? `. ${ONE_ADDRESS}` : "";
+  if ([...failures.values()].some(isTlsFailure)) advice = `. ${TLS_SETTINGS}`;
   const message = `${action}: no server is available (${causes.join("; ")})${advice}`;
   return new UnavailableError(message, { code: "unavailable", problem, cause: last });
 }
