@@ -5,11 +5,13 @@
 FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-# Links glibc statically. Naming the target keeps that flag away from build scripts and macros.
+# Links glibc statically, and takes random numbers from the kernel directly, because a static binary would otherwise need /dev/urandom.
+# Naming the target keeps those flags away from build scripts and macros.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     target="$(rustc --print host-tuple)" \
-    && RUSTFLAGS="-C target-feature=+crt-static" cargo build --profile dist --locked --package restante --target "$target" \
+    && RUSTFLAGS='-C target-feature=+crt-static --cfg getrandom_backend="linux_getrandom"' \
+        cargo build --profile dist --locked --package restante --target "$target" \
     && install -D "target/$target/dist/restante" /out/restante \
     && mkdir /out/empty
 

@@ -1,5 +1,5 @@
 # The number of servers. Three tolerate one failure, and five tolerate two. Changing it does not change the cluster's
-# membership: see "Add and remove servers" in docs/how-to/deploy.md.
+# membership: see "Add and remove servers" in docs/how-to/deploy-on-kubernetes.md.
 replicas: 3
 
 image:

@@ -1,4 +1,4 @@
-"""Installs the chart in the cluster of `kubernetes.py`, and operates it under traffic as docs/how-to/deploy.md says."""
+"""Installs the chart in the cluster of `kubernetes.py`, and operates it under traffic as docs/how-to/deploy-on-kubernetes.md says."""
 
 import base64
 import collections
@@ -195,8 +195,11 @@ def operate():
     for command in re.findall(r"-- restante (server add .*)", upgrade("replicas=5")):
         execute(command)
     await_healthy(5)
+    shrink = ["helm", "upgrade", "restante", CHART, "--reset-then-reuse-values", "--set=replicas=3"]
+    assert "restante-3 is still a member" in run(*shrink, check=False).stderr
     for name in ["restante-4", "restante-3"]:
         execute(f"server remove {name} --yes")
+    run("kubectl", "wait", "pod/restante-3", "pod/restante-4", "--for=condition=Ready=false", "--timeout=3m")
     for claim in re.findall(r"delete pvc (.*)", upgrade("replicas=3")):
         run("kubectl", "delete", "pvc", claim)
     await_healthy(3)

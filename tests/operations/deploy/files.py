@@ -17,12 +17,14 @@ def load(path):
     return yaml.safe_load(pathlib.Path(path).read_text())
 
 
-def check_environment(environment):
-    """Checks that a server knows these variables, and accepts their values together."""
-    shown = run("restante", "config", "show", "--json", env={"PATH": os.environ["PATH"], **environment})
-    used = {setting["location"] for setting in json.loads(shown)["settings"]}
+def check_environment(environment, *flags):
+    """Checks that a server knows these variables, and accepts their values together. Returns its settings by name."""
+    shown = run("restante", "config", "show", "--json", *flags, env={"PATH": os.environ["PATH"], **environment})
+    settings = json.loads(shown)["settings"]
+    used = {setting["location"] for setting in settings}
     unknown = {name for name in environment if name.startswith("RESTANTE_")} - used
     assert not unknown, f"the server has no such settings: {unknown}"
+    return {setting["name"]: setting["value"] for setting in settings}
 
 
 def pod_environment(objects):
@@ -89,13 +91,31 @@ def check_offline_rendering():
 def check_compose():
     services = json.loads(run("docker-compose", "-f", "deploy/compose/compose.yaml", "config", "--format", "json"))
     for name, service in services["services"].items():
-        assert all(port["host_ip"] == "127.0.0.1" for port in service["ports"]), f"{name} is exposed"
+        assert all(port["host_ip"] == "127.0.0.1" for port in service.get("ports", [])), f"{name} is exposed"
         assert all(os.path.isfile(volume["source"]) for volume in service["volumes"] if volume["type"] == "bind")
+        # Compose takes a source of one letter for a Windows drive, and the whole entry for the target.
+        assert all("source" in volume for volume in service["volumes"]), f"{name} has an anonymous volume"
+    secrets = WORK / "secrets"
+    secrets.mkdir()
+
+    def command(name, mount):
+        return [word.replace(f"{mount}/", f"{secrets}/") for word in services["services"][name]["command"]]
+
+    run("restante", *command("init", "/data"))
+    token = (secrets / "cluster/admin.toml").read_text()
+    run("restante", *command("init", "/data"))
+    assert (secrets / "cluster/admin.toml").read_text() == token, "a second start replaces the credentials"
     of_image = dict(re.findall(r"(RESTANTE_\w+)=(\S+)", pathlib.Path("deploy/Dockerfile").read_text()))
     for name in "abc":
-        check_environment(of_image | services["services"][name]["environment"])
+        environment = of_image | services["services"][name]["environment"]
+        # This variable is for client commands.
+        del environment["RESTANTE_CONTEXTS"]
+        settings = check_environment(environment, *command(name, "/secrets")[1:])
+        assert settings["name"] == name and settings["tls-cert"] and settings["peer-ca"], settings
+        assert settings["auth"] == "true" and settings["insecure"] == "false", settings
     (WORK / "alerts.yml").symlink_to(os.path.abspath("deploy/prometheus/alerts.yml"))
-    (WORK / "prometheus.yml").write_text(pathlib.Path("deploy/compose/prometheus.yml").read_text())
+    config = pathlib.Path("deploy/compose/prometheus.yml").read_text()
+    (WORK / "prometheus.yml").write_text(config.replace("/credentials/", f"{secrets}/cluster/"))
     run("promtool", "check", "config", WORK / "prometheus.yml")
 
 

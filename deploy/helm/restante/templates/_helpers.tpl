@@ -70,7 +70,7 @@ labels:
 restante/{{ .Release.Namespace }}/{{ include "restante.name" . }}
 {{- end -}}
 
-{{/* Rejects values that contradict each other, so that none is ignored silently. */}}
+{{/* Rejects values that contradict each other or the cluster's membership, so that none is ignored silently. */}}
 {{- define "restante.validate" -}}
 {{- $tls := .Values.tls -}}
 {{- $forClients := or $tls.existingSecretForClients $tls.clientCaSecret -}}
@@ -88,6 +88,17 @@ restante/{{ .Release.Namespace }}/{{ include "restante.name" . }}
 {{- end -}}
 {{- if and .Values.prometheusRule.enabled (not .Values.serviceMonitor.enabled) -}}
   {{- fail "prometheusRule.enabled needs serviceMonitor.enabled, which sets the job label that the rules select" -}}
+{{- end -}}
+{{- /* A removed server exits, so a pod that is ready belongs to a member. */ -}}
+{{- $name := include "restante.name" . -}}
+{{- $before := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int -}}
+{{- range untilStep (int .Values.replicas) $before 1 -}}
+  {{- $pod := printf "%s-%d" $name . -}}
+  {{- range lookup "v1" "Pod" $.Release.Namespace $pod | dig "status" "conditions" list -}}
+    {{- if and (eq .type "Ready") (eq .status "True") -}}
+      {{- fail (printf "%s is still a member, and the cluster would count it as failed; first run `kubectl -n %s exec %s-0 -- restante server remove %s --yes`, and wait until its pod is not ready" $pod $.Release.Namespace $name $pod) -}}
+    {{- end -}}
+  {{- end -}}
 {{- end -}}
 {{- range list "name" "cluster" "data" "auth" "insecure" "admin-token-hash" "metrics-token-hash" -}}
   {{- if hasKey $.Values.settings . }}{{ fail (printf "the chart sets settings.%s itself; remove it" .) }}{{ end -}}
