@@ -1,7 +1,9 @@
-"""Five servers with TLS and authentication, each with a network namespace and a volume of its own, and their object store."""
+"""Five servers with TLS and authentication, each with a network namespace and a volume of its own, their object store,
+and the edge: a second secured cluster of one server, to which they are bridged."""
 
 import json
 import os
+import shlex
 import subprocess
 from pathlib import Path
 
@@ -14,6 +16,7 @@ SERVERS = "abcde"
 # A restart hides a leak, so these two run from the first fault to the restore. In the calm phase, the first one leads.
 LONG_LIVED = "ab"
 MORTAL = "cde"
+EDGE = "edge"
 VOLUME_BYTES = 512 << 20
 # Small caches and short windows fill early, so what still grows afterwards is a leak.
 SETTINGS = """
@@ -22,23 +25,87 @@ SETTINGS = """
 """
 
 
-class Cluster:
+def remote_flag(name, cluster):
+    """Returns the argument with which a server can dial another `harness.Cluster`, once the token file exists."""
+    urls = ",".join(f"url=restantes://{address}" for address in cluster.addresses.values())
+    return f"--remote=name={name},{urls},ca-file={cluster.ca},token-file={os.path.abspath(f'{name}.token')}"
+
+
+class Site:
+    """One of the two clusters. A subclass sets these attributes.
+
+    Attributes:
+        servers: Its `harness.Cluster`.
+        admin: The variables with which the CLI acts as its administrator.
+    """
+
+    @property
+    def location(self):
+        return {"RESTANTE_SERVERS": self.servers.servers, "RESTANTE_CA": str(self.servers.ca)}
+
+    def cli(self, arguments, release="new"):
+        """Runs a command as the administrator, and returns its output."""
+        command = [f"{release}/restante", *shlex.split(arguments)]
+        ran = subprocess.run(command, env=os.environ | self.admin, capture_output=True, text=True, timeout=900)
+        with open(self.runner.log("commands"), "a") as log:
+            log.write(f"$ {' '.join(command)}\n{ran.stdout}{ran.stderr}\n")
+        if ran.returncode != 0:
+            raise Failure(f"`restante {arguments}` exited with {ran.returncode}: {ran.stderr.strip()}")
+        return ran.stdout
+
+    def query(self, arguments):
+        return json.loads(self.cli(f"{arguments} --json"))
+
+    def _start(self, name):
+        self.servers[name].log = self.runner.log(name)
+        self.servers[name].wrapper = on_host(name)
+
+        def spawn():
+            self.servers.restart(name)
+            return self.servers.processes[name]
+
+        self.runner.programs[name] = Program(spawn)
+
+
+class Edge(Site):
+    name = EDGE
+
+    def __init__(self, runner, network, center):
+        self.runner = runner
+        addresses = {EDGE: f"{network.ips[EDGE]}:8080"}
+        self.servers = harness.Cluster(
+            [EDGE], addresses=addresses, binary="new/restante", directory=Path(EDGE), secure=True
+        )
+        self.servers[EDGE].arguments = [
+            *SETTINGS.replace("--backup-retention 15m", "").split(),
+            remote_flag("center", center),
+        ]
+        self.admin = self.servers.client_variables | {"RESTANTE_TIMEOUT": "60s"}
+
+    def start(self):
+        self._start(EDGE)
+        self.servers.wait_until_ready()
+
+
+class Cluster(Site):
+    name = "center"
+
     def __init__(self, runner, network):
         self.runner = runner
         self.network = network
         self.era = "original"
         addresses = {name: f"{network.ips[name]}:8080" for name in SERVERS}
-        self._servers = harness.Cluster(
-            SERVERS, addresses=addresses, arguments=SETTINGS.split(), binary="old/restante", directory=Path(), secure=True
+        self.servers = harness.Cluster(
+            SERVERS, addresses=addresses, binary="old/restante", directory=Path(), secure=True
         )
-        self._servers.run("object-store", "create-key", "store.key")
-        self.location = {"RESTANTE_SERVERS": self._servers.servers, "RESTANTE_CA": str(self._servers.ca)}
+        self.servers.run("object-store", "create-key", "store.key")
+        self.edge = Edge(runner, network, self.servers)
         self._store = {
             "RESTANTE_OBJECT_STORE": "s3://soak/cluster",
             "RESTANTE_OBJECT_STORE_ENDPOINT": f"http://{network.ips['store']}:8333",
             "RESTANTE_ENCRYPTION_KEY": "store.key",
         }
-        self._admin = self._servers.client_variables | self._store | {"RESTANTE_TIMEOUT": "60s"}
+        self.admin = self.servers.client_variables | self._store | {"RESTANTE_TIMEOUT": "60s"}
         for name in SERVERS:
             self._mount_volume(name)
         self._start_store()
@@ -77,38 +144,19 @@ class Cluster:
         """Returns the file that controls tests/support/disk_faults.c."""
         return Path(f"{name}.faults")
 
-    def cli(self, arguments, release="new"):
-        """Runs a command as the administrator, and returns its output."""
-        command = [f"{release}/restante", *arguments.split()]
-        ran = subprocess.run(command, env=os.environ | self._admin, capture_output=True, text=True, timeout=900)
-        with open(self.runner.log("commands"), "a") as log:
-            log.write(f"$ {' '.join(command)}\n{ran.stdout}{ran.stderr}\n")
-        if ran.returncode != 0:
-            raise Failure(f"`restante {arguments}` exited with {ran.returncode}: {ran.stderr.strip()}")
-        return ran.stdout
-
-    def query(self, arguments):
-        return json.loads(self.cli(f"{arguments} --json"))
-
     def start(self, name, release="new"):
-        server = self._servers[name]
+        server = self.servers[name]
         server.binary = f"{release}/restante"
         server.data = self.data(name)
-        server.log = self.runner.log(name)
-        server.wrapper = on_host(name)
+        server.arguments = SETTINGS.split() + ([] if release == "old" else [remote_flag(EDGE, self.edge.servers)])
         faults = {"LD_PRELOAD": os.path.abspath("disk_faults.so"), "DISK_FAULTS": str(self.disk_faults(name))}
         server.variables = self._store | faults
-
-        def spawn():
-            self._servers.restart(name)
-            return self._servers.processes[name]
-
-        self.runner.programs[name] = Program(spawn)
+        self._start(name)
 
     def metrics(self, name):
         """Returns a server's series without the prefix `restante_`, or none if it does not answer."""
         try:
-            return self._servers.metrics(name, timeout=3)
+            return self.servers.metrics(name, timeout=3)
         except NETWORK_ERRORS:
             return {}
 

@@ -6,7 +6,7 @@ import signal
 import time
 from contextlib import contextmanager
 
-from cluster import MORTAL, SERVERS
+from cluster import EDGE, MORTAL, SERVERS
 from traffic import WORKERS
 
 # Below the disk reserve, so sends are rejected.
@@ -32,6 +32,8 @@ class Faults:
             self.hang_disk,
             self.fill_disk,
             self.kill_task_processes,
+            self.kill_edge,
+            self.cut_off_edge,
         ]
         self.outages = [self.kill_workers, self.kill_majority, self.fill_all_disks]
 
@@ -50,6 +52,9 @@ class Faults:
 
     def kill_majority(self):
         return self._killed(MORTAL)
+
+    def kill_edge(self):
+        return self._killed([EDGE])
 
     def kill_workers(self):
         return self._killed(WORKERS)
@@ -90,6 +95,9 @@ class Faults:
 
     def cut_off_store(self):
         return self._cut(["store"], SERVERS)
+
+    def cut_off_edge(self):
+        return self._cut([EDGE], SERVERS)
 
     def slow_disks(self):
         return self._impaired(self._leader_and_follower(), "slow")

@@ -9,13 +9,16 @@ from resources import MIB, RESOURCES
 
 LEFT = 60
 WIDTH = 860
-LEGEND = 280
+MARGIN = 60
 HEIGHT = 140
 GAP = 56
 COLORS = ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#000000", "#999999", "#882255"]
+DASHES = ["none", "4 2", "1 2", "6 2 1 2"]
+# The legend of the last panel has a column for each kind of dash, and is below that panel.
+LEGEND_HEIGHT = 15 * len(COLORS)
 PANELS = [
     *(("server", name, it.title, it.unit) for name, it in RESOURCES.items()),
-    ("client", "memory", "Anonymous memory of the clients, MiB", MIB),
+    ("client", "memory", "Anonymous memory of the clients and the edge, MiB", MIB),
 ]
 
 
@@ -29,7 +32,7 @@ def text(x, y, content, style=""):
     return f'<text x="{x:.0f}" y="{y:.0f}" {style}>{escape(str(content))}</text>'
 
 
-def panel(title, series, timeline, window):
+def panel(title, series, timeline, window, is_last):
     start = timeline[0]["time"]
     seconds = max(1, timeline[-1]["time"] - timeline[0]["time"])
     levels = ticks(max((value for points in series.values() for _, value in points), default=1), 5)
@@ -57,15 +60,15 @@ def panel(title, series, timeline, window):
             yield f'<path d="M{at} {HEIGHT}v6" stroke="#c00" stroke-width="2"><title>{escape(entry["text"])}</title></path>'
     for index, (name, points) in enumerate(sorted(series.items())):
         column, row = divmod(index, len(COLORS))
-        style = f'fill="none" stroke="{COLORS[row]}" stroke-dasharray="{"4 2" if column else "none"}"'
+        style = f'fill="none" stroke="{COLORS[row]}" stroke-dasharray="{DASHES[column % len(DASHES)]}"'
         yield f'<polyline points="{" ".join(f"{x(time)},{y(value)}" for time, value in points)}" {style}/>'
-        left = WIDTH + 12 + 130 * column
-        top = 14 + 15 * row
+        left = 200 * column if is_last else WIDTH + 12
+        top = 14 + 15 * row + (HEIGHT + 28 if is_last else 0)
         yield f'<path d="M{left} {top - 4}h16" {style}/>' + text(left + 20, top, name)
 
 
 def draw(samples, timeline, window):
-    size = f'width="{LEFT + WIDTH + LEGEND}" height="{len(PANELS) * (HEIGHT + GAP) + GAP}"'
+    size = f'width="{LEFT + WIDTH + MARGIN}" height="{len(PANELS) * (HEIGHT + GAP) + GAP + LEGEND_HEIGHT}"'
     lines = [f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" font-size="11">']
     lines.append(f'<rect {size} fill="white"/>')
     for index, (subject, name, title, unit) in enumerate(PANELS):
@@ -74,5 +77,5 @@ def draw(samples, timeline, window):
             if subject in sample and name in sample:
                 series[sample[subject]].append((sample["time"], sample[name] / unit))
         lines.append(f'<g transform="translate({LEFT} {GAP + index * (HEIGHT + GAP)})">')
-        lines += [*panel(title, series, timeline, window), "</g>"]
+        lines += [*panel(title, series, timeline, window, index == len(PANELS) - 1), "</g>"]
     return "\n".join([*lines, "</svg>\n"])

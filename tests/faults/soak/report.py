@@ -23,9 +23,9 @@ def check_history(evidence, timeline):
     """Returns the lines of the report and the failures, as `check_resources` does."""
     checker = Checker()
     checker.read(evidence / "history.jsonl")
-    lines = [" " * 20 + "".join(f"{column:>10}" for column in COLUMNS)]
+    lines = [" " * 26 + "".join(f"{column:>10}" for column in COLUMNS)]
     for name, counts in sorted(checker.counts().items()):
-        lines.append(f"{name:20}" + "".join(f"{counts[column]:10}" for column in COLUMNS))
+        lines.append(f"{name:26}" + "".join(f"{counts[column]:10}" for column in COLUMNS))
     lines.append(f"{checker.torn_records} records were cut short by kills.")
     drained = [entry["text"] for entry in timeline if entry["kind"] == "drained"]
     failures = checker.violations + [loss for era in drained for loss in checker.losses(era)]

@@ -60,6 +60,8 @@ class Runner:
         self.programs = {}
         self.checker = Checker()
         self.failures = 0
+        # By program: the error with which it may exit, and the position in its log up to which errors are accounted for.
+        self._expected_exits = {}
         self.started = time.monotonic()
         (evidence / "logs").mkdir()
         (evidence / "samples.jsonl").touch()
@@ -92,11 +94,30 @@ class Runner:
         except Exception:
             self.fail(f"error in the runner: {traceback.format_exc()}")
 
+    @contextmanager
+    def expecting_exit(self, name, error):
+        """Meanwhile, the program is restarted without a failure if it has logged this error before it exits."""
+        self._expected_exits[name] = (error.encode(), self.log(name).stat().st_size)
+        try:
+            yield
+        finally:
+            del self._expected_exits[name]
+
+    def _is_exit_expected(self, name):
+        if name not in self._expected_exits:
+            return False
+        error, position = self._expected_exits[name]
+        log = self.log(name).read_bytes()
+        self._expected_exits[name] = (error, len(log))
+        return error in log[position:]
+
     def start(self, name, command, host="clients", **variables):
         def spawn():
             with open(self.log(name), "ab") as log:
                 words = [*on_host(host), *command.split()]
-                return subprocess.Popen(words, env=os.environ | variables, stdout=log, stderr=log, start_new_session=True)
+                return subprocess.Popen(
+                    words, env=os.environ | variables, stdout=log, stderr=log, start_new_session=True
+                )
 
         self.programs[name] = Program(spawn)
 
@@ -127,7 +148,11 @@ class Runner:
             self.note("VIOLATION", violation)
         for name, program in self.programs.items():
             if program.should_run and not program.is_running():
-                self.fail(f"{name} exited with {program.process.returncode}; see logs/{name}.log")
+                text = f"{name} exited with {program.process.returncode}; see logs/{name}.log"
+                if self._is_exit_expected(name):
+                    self.note("restart", text)
+                else:
+                    self.fail(text)
                 program.start()
 
     def until(self, what, condition, seconds=TIMEOUT_SECONDS):

@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import psutil
-from cluster import SERVERS
+from cluster import EDGE, SERVERS
 from traffic import CLIENTS
 
 INTERVAL_SECONDS = 10
@@ -43,14 +43,15 @@ def server_usage(cluster, name):
 def sampling(runner, cluster):
     def sample_until_stopped():
         while not stopped.wait(INTERVAL_SECONDS):
-            for name in [*SERVERS, *CLIENTS]:
+            for name in [*SERVERS, EDGE, *CLIENTS]:
                 # A process can be killed at any moment.
                 with suppress(OSError, psutil.Error):
                     if (program := runner.programs.get(name)) and (processes := program.tree()):
                         sample = {"started": program.started, **usage(processes)}
-                        sample |= (
-                            {"client": name} if name in CLIENTS else {"server": name, **server_usage(cluster, name)}
-                        )
+                        if name in set(SERVERS):
+                            sample |= {"server": name, **server_usage(cluster, name)}
+                        else:
+                            sample["client"] = name
                         runner.append("samples.jsonl", **sample)
 
     stopped = threading.Event()

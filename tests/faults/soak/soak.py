@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from bridge import Bridge
-from cluster import LONG_LIVED, SERVERS, Cluster
+from cluster import EDGE, LONG_LIVED, SERVERS, Cluster
 from faults import Faults
 from harness import Failure
 from report import report
@@ -71,6 +71,13 @@ class Soak:
             self.inject(remaining.pop())
 
     def inject(self, fault):
+        if fault != self.faults.cut_off_clients:
+            return self.inject_and_recover(fault)
+        # Behind the cut, Celery's old connection keeps its exclusive queue. See docs/how-to/move-from-rabbitmq.md.
+        with self.runner.expecting_exit("default-celery-worker", "Unrecoverable error: ResourceLocked"):
+            self.inject_and_recover(fault)
+
+    def inject_and_recover(self, fault):
         seconds = self.faults.random.uniform(0, self.fault_seconds)
         with self.runner.attempt(), fault() as victims:
             self.runner.note("fault", f"{fault.__name__.replace('_', ' ')} ({victims}) for {seconds:.0f} s")
@@ -83,6 +90,7 @@ class Soak:
 
     def calm(self):
         end = self.runner.elapsed() + CALM * self.seconds
+        self.traffic.begin_calm()
         with self.runner.attempt():
             self.cluster.lead(LONG_LIVED[0])
         while (left := end - self.runner.elapsed()) > 0:
@@ -94,7 +102,14 @@ class Soak:
 
     def restore(self):
         """A clean stop completes the backup, so the store alone must have everything."""
-        self.traffic.drain()
+        # The bridges lose their connections in the middle of a burst, and their backlogs must outlast the restore.
+        with self.faults.cut_off_edge():
+            self.traffic.until_flowing("inbox/")
+            self.traffic.drain()
+            self.stop_original()
+        self.start_restored()
+
+    def stop_original(self):
         with self.runner.attempt():
             self.cluster.compare_states()
         with self.runner.attempt():
@@ -103,6 +118,8 @@ class Soak:
         self.runner.stop(*SERVERS)
         with self.runner.attempt():
             self.cluster.cli("object-store verify --scratch .")
+
+    def start_restored(self):
         self.cluster.era = "restored"
         for name in SERVERS:
             self.cluster.cli(f"restore --data {self.cluster.data(name)}")
@@ -134,7 +151,7 @@ def main():
     runner.note("start", f"--minutes {options.minutes:g} --seed {options.seed}, in {options.evidence}")
     try:
         with runner.attempt():
-            cluster = Cluster(runner, Bridge([*SERVERS, "store", "clients"]))
+            cluster = Cluster(runner, Bridge([*SERVERS, EDGE, "store", "clients"]))
             with sampling(runner, cluster):
                 Soak(runner, cluster, options).run()
     except (KeyboardInterrupt, SystemExit) as reason:
@@ -142,7 +159,8 @@ def main():
     for program in runner.programs.values():
         program.kill()
     if status := report(options.evidence):
-        subprocess.run(["tar", "-cSf", options.evidence / "data.tar", "volumes", "objects", "restante-cluster", "store.key"])
+        kept = ["volumes", "objects", "restante-cluster", "store.key", EDGE]
+        subprocess.run(["tar", "-cSf", options.evidence / "data.tar", *kept])
     return status
 
 

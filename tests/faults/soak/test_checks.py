@@ -9,7 +9,7 @@ import plot
 import resources
 from checker import RULES, Checker
 
-SENT_KINDS = sorted(RULES.keys() - {"schedule", "flow"})
+SENT_KINDS = sorted(RULES.keys() - {"schedule", "flow", "nested"})
 
 
 def event(name, n, **details):
@@ -44,18 +44,19 @@ class History(unittest.TestCase):
         self.expect("lost", "schedule", got(7, 9))
 
     def test_doubled(self):
-        for kind in RULES.keys() - {"qos1", "flow"}:
+        for kind in RULES.keys() - {"qos1", "flow", "nested", "unconfirmed", "control"}:
             self.expect("doubled", kind, sent(1) + got(0, 0))
             self.expect("doubled", kind, sent(1) + got(0) + got(0, id=9, redelivered=True))
 
     def test_redelivery_passes_only_where_it_is_allowed(self):
         again = got(0, redelivered=True)
         for kind in SENT_KINDS:
-            self.expect("doubled" if kind in ["topic", "keyed", "qos2"] else "", kind, sent(2) + got(0, 1) + again)
+            is_once = kind in ["topic", "keyed", "qos2", "bridged-topic"]
+            self.expect("doubled" if is_once else "", kind, sent(2) + got(0, 1) + again)
         self.expect("doubled", "inbox", sent(1) + got(0) + [event("settled", 0)] + again)
 
     def test_reordered(self):
-        for kind in ["inbox", "topic", "keyed", "qos1", "qos2"]:
+        for kind in ["inbox", "topic", "keyed", "qos1", "qos2", "bridged-topic", "bridged-queue"]:
             self.expect("reordered", kind, sent(3) + got(0, 2, 1))
 
     def test_invented(self):
@@ -72,6 +73,35 @@ class History(unittest.TestCase):
         self.expect("doubled", "flow", first + second + join + join)
         self.expect("reordered", "flow", first + join + second)
         self.expect("invented", "flow", first + second + got(0, results=[[0, 1], [0, 0]]))
+
+    def test_join_follows_a_returned_flow_once(self):
+        zero, branch, one, two, merge = (got(0, part=part) for part in [0, "branch", 1, 2, "merge"])
+        outer = sent(1) + zero + branch
+        join = got(0, results=[[0, 0], [[0, 1], [0, 2]]])
+        self.expect("", "nested", outer + got(0, part="branch", redelivered=True) + one + two + merge + join)
+        self.expect("reordered", "nested", outer + one + two + join + merge)
+        self.expect("reordered", "nested", outer + one + merge + two + join)
+        self.expect("doubled", "nested", outer + one + got(0, part=1, id=9) + two + merge + join)
+        self.expect("invented", "nested", outer + one + two + merge + got(0, results=[[0, 0], None]))
+
+    def test_unconfirmed_task_runs_once_only_without_faults(self):
+        for calm, lost, doubled in [(False, "", ""), (True, "lost", "doubled")]:
+            send = [event("send", 0, calm=calm)]
+            self.expect(lost, "unconfirmed", send)
+            self.expect(doubled, "unconfirmed", send + got(0, 0))
+            self.expect("", "unconfirmed", send + got(0) + got(0, redelivered=True))
+
+    def test_bridge_repeats_only_once_after_the_restore_and_with_its_mark(self):
+        for kind in ["bridged-topic", "bridged-queue"]:
+            before = sent(2, era="original") + got(0, era="original")
+            after = before + (got(0) if RULES[kind].retained else [])
+            doubled = "doubled reordered" if RULES[kind].retained else "doubled"
+            copy, another = (got(0, id=place, offset=place, bridge_repeat=True) for place in [7, 8])
+            self.expect("", kind, after + copy + got(1))
+            self.expect("lost", kind, after + copy)
+            self.expect(doubled, kind, after + got(0, id=7, offset=7) + got(1))
+            self.expect(doubled, kind, after + copy + another + got(1))
+            self.expect(doubled, kind, sent(1) + got(0) + copy)
 
     def test_restore_keeps_topics_and_the_backlog(self):
         before = sent(2, "unknown", era="original") + got(0, 1, era="original")

@@ -1,4 +1,5 @@
-// The Node tasks. As a program, it enqueues `tasks` or `flows`. See app.py and common.py.
+// The Node tasks. As a program, it enqueues `tasks`, `flows` or `nested` flows, sends `mail`, or consumes its `inbox`.
+// It sends over HTTP, and receives jobs over a WebSocket and mail as server-sent events. See app.py and common.py.
 import { appendFileSync, existsSync, readFileSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
 import { chord, connect, RejectedError, Tasks } from "restante";
@@ -14,7 +15,8 @@ function record(event, details) {
 }
 
 const recordDelivery = ({ id, redelivered }, details) => record("got", { ...details, id, redelivered });
-const define = (name, handler) => tasks.task(`node-${name}`, (input, { job }) => handler(input, job), { queue: "node" });
+const define = (name, handler, options) =>
+  tasks.task(`node-${name}`, (input, { job }) => handler(input, job), { queue: "node", ...options });
 
 const plain = define("job", async (message, job) => {
   await setTimeout(300);
@@ -33,9 +35,22 @@ const tick = define("tick", (_, job) =>
 tasks.schedule("node-tick", tick, {}, { everyMs: TICK_MS, missed: "all" });
 const pythonPart = tasks.declare("part", { queue: "python" });
 
-async function enqueueFlow(message) {
-  const parts = [part, pythonPart].map((task, index) => task.call({ ...message, index }));
-  const flow = chord(parts, join.receive("results", message));
+const merge = define("merge", ({ stream, n, results }, job) => {
+  recordDelivery(job, { stream, n, part: "merge" });
+  return results;
+});
+const branch = define(
+  "branch",
+  (message, job) => {
+    recordDelivery(job, { ...message, part: "branch" });
+    const parts = [part.call({ ...message, index: 1 }), pythonPart.call({ ...message, index: 2 })];
+    return tasks.enqueue(chord(parts, merge.receive("results", message)));
+  },
+  { returnsFlow: true },
+);
+
+async function enqueueFlow(message, second = pythonPart.call({ ...message, index: 1 })) {
+  const flow = chord([part.call({ ...message, index: 0 }), second], join.receive("results", message));
   for (;;) {
     try {
       return await tasks.enqueue(flow, { idempotencyKey: `${message.stream}-${message.n}` });
@@ -59,5 +74,20 @@ async function sendEach(name, perSecond, send) {
   await client.close();
 }
 
-if (process.argv[2] === "tasks") await sendEach("task/node", 0.5, (message) => plain.enqueue(message));
-if (process.argv[2] === "flows") await sendEach("flow/node", 0.25, enqueueFlow);
+async function consumeInbox() {
+  for await (const message of client.inbox("node").consume()) {
+    recordDelivery(message, message.json());
+    await message.ack();
+    record("settled", message.json());
+  }
+}
+
+const ROLES = {
+  tasks: () => sendEach("task/node", 0.5, (message) => plain.enqueue(message)),
+  flows: () => sendEach("flow/node", 0.25, enqueueFlow),
+  nested: () => sendEach("nested/node", 0.25, (message) => enqueueFlow(message, branch.call(message))),
+  mail: () => sendEach("inbox/mail-node", 1, (message) => client.inbox("node").send(message)),
+  inbox: consumeInbox,
+};
+// The worker imports this module, with other arguments.
+await ROLES[process.argv[2]]?.();

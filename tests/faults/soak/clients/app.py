@@ -4,6 +4,7 @@ import logging
 import sys
 import time
 from datetime import datetime
+from typing import Any
 
 from common import connect, record_delivery, run, send_each
 
@@ -31,7 +32,7 @@ def part(stream: str, n: int, index: int) -> list[int]:
 
 
 @tasks.task(name="join", queue="python")
-def join(results: list[list[int]], stream: str, n: int) -> None:
+def join(results: list[list[Any]], stream: str, n: int) -> None:
     record_delivery(current_job(), stream, n, results=results)
 
 
@@ -45,8 +46,9 @@ tasks.schedule("python-tick", tick.prepare(), every=TICK_SECONDS, missed="all")
 node_part = tasks.declare("node-part", queue="node")
 
 
-def enqueue_flow(message):
-    flow = tasks.chord([part.prepare(**message, index=0), node_part.prepare(**message, index=1)], join.step(**message))
+def enqueue_flow(message, second=None):
+    second = second or node_part.prepare(**message, index=1)
+    flow = tasks.chord([part.prepare(**message, index=0), second], join.step(**message))
     # A flow that failed may be stored in part. With the key, a retry sends the rest.
     while True:
         try:

@@ -13,6 +13,7 @@ app.conf.update(
     broker_connection_max_retries=None,
     broker_failover_strategy="shuffle",
     task_acks_late=True,
+    task_default_queue="confirmed",
     # Behind a cut link, the worker's old connection keeps an exclusive queue locked, and Celery exits on that error.
     control_queue_exclusive=False,
     # AMQP cannot deduplicate a resend. Without resends, any second copy is the broker's.

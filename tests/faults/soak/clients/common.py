@@ -43,10 +43,10 @@ def paced(per_second):
         time.sleep(-time.time() % (1 / per_second))
 
 
-def announce(name, n):
+def announce(name, n, **details):
     """Records that a message is about to be sent, and returns it. A restarted sender has new streams."""
     message = {"stream": f"{name}:{os.getpid()}", "n": n}
-    record("send", **message)
+    record("send", **message, **details)
     return message
 
 

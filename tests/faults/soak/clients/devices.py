@@ -25,8 +25,8 @@ class Client(mqtt.Client):
         super()._messages_reconnect_reset_out()
 
 
-def session(name):
-    client = Client(mqtt.CallbackAPIVersion.VERSION2, name, clean_session=False)
+def session(name, transport="tcp"):
+    client = Client(mqtt.CallbackAPIVersion.VERSION2, name, clean_session=False, transport=transport)
     client.tls_set_context(TLS)
     client.username_pw_set("app", TOKEN)
     return client
@@ -44,7 +44,7 @@ def serve(client, until):
 
 
 def publish(number):
-    client = session(f"device-{number}")
+    client = session(f"device-{number}", "tcp" if number < DEVICES / 2 else "websockets")
     qos = 1 + number % 2
     in_flight = {}
     client.will_set(f"status/{number}", "offline", qos=1, retain=True)
