@@ -154,6 +154,9 @@ async fn route(
 ) -> Result<Response, Infallible> {
     let settings = context.broker.settings();
     context.forwarded = Forwarded::read(request.headers(), &context.link.remote, &settings.trusted_proxies);
+    if let Some(client) = context.forwarded.client {
+        context.broker.set_proxied_client(&std::net::SocketAddr::new(client, 0).to_string());
+    }
     let subprotocol = mqtt::subprotocol(&request);
     let protocol = if subprotocol.is_some() { ClientProtocol::WebSocket } else { ClientProtocol::Http };
     if !settings.serves(context.listener, protocol) {

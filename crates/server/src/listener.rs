@@ -117,6 +117,7 @@ impl Accepted {
         if broker.settings().trusted_proxies.contains_peer(&connection.peer) {
             let timeout = if self.permit.is_over_limit() { DETECT_TIMEOUT / 10 } else { DETECT_TIMEOUT };
             *connection = Box::pin(runtime::timeout(timeout, proxy_protocol::accept(*connection))).await??;
+            broker.set_proxied_client(&connection.peer);
         }
         self.serve(broker, connection).await
     }

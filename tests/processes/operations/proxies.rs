@@ -111,6 +111,29 @@ fn throttle_and_audit_log_see_the_client_behind_a_trusted_proxy() {
 }
 
 #[test]
+fn clients_of_a_trusted_proxy_share_the_connections_by_their_own_addresses() {
+    let greedy: [&[u8]; 2] = [
+        b"PROXY TCP4 192.0.2.1 127.0.0.1 4000 80\r\nGET /v1/queues HTTP/1.1\r\nHost: localhost\r\n\r\n",
+        b"GET /v1/queues HTTP/1.1\r\nHost: localhost\r\nX-Forwarded-For: 192.0.2.1\r\n\r\n",
+    ];
+    for start in greedy {
+        let (cluster, admin) = secured_cluster_with(1, &["--trusted-proxies", "127.0.0.1", "--connections", "8"]);
+        admin.create_user("ann", &["manage queue:*"]);
+        let open = |start: &[u8]| {
+            let mut http = Http::connect(&cluster.address(0));
+            http.write(
+                &[&start[..start.len() - 2], format!("Authorization: {}\r\n\r\n", basic(PASSWORD)).as_bytes()].concat(),
+            );
+            http.read(true).is_some_and(|response| response.status == 200).then_some(http)
+        };
+        let held = Vec::from_iter(std::iter::from_fn(|| open(start)).take(100));
+        assert!(held.len() <= 8);
+        let other = String::from_utf8_lossy(start).replace("192.0.2.1", "192.0.2.2");
+        assert!(open(other.as_bytes()).is_some(), "{other}");
+    }
+}
+
+#[test]
 fn untrusted_peer_cannot_claim_an_address() {
     let (cluster, _) = secured_cluster_with(1, &["--trusted-proxies", "10.0.0.0/8"]);
     let bearer = format!("Bearer {}", admin_token().expose());

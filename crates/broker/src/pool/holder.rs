@@ -52,17 +52,25 @@ pub struct Holder(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     peer: Box<str>,
-    address: Arc<str>,
+    address: Mutex<Arc<str>>,
     account: Mutex<Option<Account>>,
     is_evicted: AtomicBool,
     waker: AtomicWaker,
 }
 
+fn host_of(peer: &str) -> &str {
+    peer.rsplit_once(':').map_or(peer, |(host, _)| host)
+}
+
 impl Holder {
     /// Creates the holder for a connection from `peer` (`host:port`). Connections from one host share an address.
     pub(crate) fn new(peer: &str) -> Self {
-        let address = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
-        Self(Arc::new(Shared { peer: peer.into(), address: address.into(), ..Shared::default() }))
+        Self(Arc::new(Shared { peer: peer.into(), address: Mutex::new(host_of(peer).into()), ..Shared::default() }))
+    }
+
+    /// Charges later permits to the address of `client` (`host:port`), for whom a proxy has made the connection or a request.
+    pub(crate) fn set_client(&self, client: &str) {
+        *self.0.address.lock() = host_of(client).into();
     }
 
     /// Charges later permits to `account`. Behind a proxy, each HTTP request may come from another user.
@@ -80,7 +88,7 @@ impl Holder {
     }
 
     pub(super) fn groups(&self) -> Groups {
-        Groups { account: self.account(), address: self.0.address.clone() }
+        Groups { account: self.account(), address: self.0.address.lock().clone() }
     }
 
     /// Makes the connection close.

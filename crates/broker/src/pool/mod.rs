@@ -313,6 +313,16 @@ impl PoolPermit {
         state.serve_waiters();
     }
 
+    /// Charges the permit to the present address of its holder.
+    pub(crate) fn follow_address(&self) {
+        let mut state = self.pool.0.lock();
+        let State { held, groups, .. } = &mut *state;
+        let Some(held) = held.get_mut(&self.id).filter(|held| held.units > 0) else { return };
+        held.groups.all().iter().for_each(|group| subtract(groups, group, held.units as u64));
+        held.groups.address = held.holder.groups().address;
+        held.groups.all().into_iter().for_each(|group| *groups.entry(group).or_default() += held.units as u64);
+    }
+
     /// Protects the connection from eviction on account of this permit, because the server decides how long it is held.
     pub fn pin(&self) {
         self.set_since(None);

@@ -170,6 +170,22 @@ async fn newcomer_displaces_the_oldest_connection_of_the_busiest_address() {
     assert_eq!(holders.each_ref().map(Holder::is_evicted), [false, true, false, false]);
 }
 
+#[tokio::test]
+async fn clients_of_a_proxy_count_as_their_own_addresses() {
+    let pool = FairPool::new(3);
+    let connect = |client: &str| {
+        let holder = holder("proxy");
+        let slot = pool.displace_oldest(&holder).expect("a newcomer gets a slot");
+        holder.set_client(client);
+        slot.follow_address();
+        (holder, slot)
+    };
+    let held = ["quiet:1", "flood:1", "flood:2", "flood:3"].map(connect);
+    assert_eq!(evicted(&held), [1]);
+    drop(held);
+    assert!(pool.0.lock().groups.is_empty());
+}
+
 #[test]
 fn slots_of_one_address_are_shared_by_namespace_and_then_by_user() {
     let pool = FairPool::new(6);

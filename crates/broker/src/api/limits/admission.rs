@@ -63,6 +63,13 @@ impl Admission {
 }
 
 impl Broker {
+    /// Counts this handle's connection, and what it takes from now on, for the `client` (`host:port`) that a trusted proxy has
+    /// named. Otherwise all clients of a proxy would share one address's part of each pool.
+    pub fn set_proxied_client(&self, client: &str) {
+        self.holder().set_client(client);
+        self.2.iter().for_each(|admission| admission.slot.lock().iter().for_each(PoolPermit::follow_address));
+    }
+
     /// Whether this handle's connection still has to authenticate. Never true with authentication off.
     pub fn is_unauthenticated(&self) -> bool {
         self.2.as_ref().is_some_and(|admission| !admission.is_admitted())
