@@ -57,6 +57,7 @@ struct ClusterReport {
     digests_compared: u64,
     topic_objects: u64,
     lost_topic_objects: u64,
+    inherited_topic_objects: u64,
     problems: Vec<String>,
 }
 
@@ -95,6 +96,7 @@ impl Verify {
             digests_compared,
             topic_objects,
             lost_topic_objects,
+            inherited_topic_objects,
             losses,
             mismatches,
         } = verify(store, open_disk(scratch)?, self.latest, WorkLimits::default(), &mut progress).await?;
@@ -107,6 +109,7 @@ impl Verify {
             digests_compared,
             topic_objects,
             lost_topic_objects,
+            inherited_topic_objects,
             problems: [mismatches, losses].concat(),
         })
     }
@@ -127,6 +130,12 @@ impl Report {
             lines.extend(it.restorable.iter().map(|period| format!("  restorable {}{caveat}", period.text())));
             if let Some((index, digest)) = it.applied_index.zip(it.state_digest.as_ref()) {
                 lines.push(format!("  state digest {digest} at log index {}", grouped(index)));
+            }
+            if it.inherited_topic_objects > 0 {
+                let objects = counted(it.inherited_topic_objects, "object");
+                lines.push(format!(
+                    "  needs {objects} from the folder of the cluster that it was restored from; keep that"
+                ));
             }
             lines.extend(abridged(it.problems.iter().cloned()).map(|problem| format!("  problem: {problem}")));
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use clap::Args;
 use restante_broker::backup::{CredentialCounts, Overdue, RestoreError, RestoreOptions, Restored, restore_with};
 use restante_encryption::AgeKeys;
-use restante_proto::Name;
+use restante_proto::{Id, Name};
 use restante_runtime as runtime;
 use restante_runtime::{Disk, RealDisk};
 use restante_storage::{OpenError, RestoreGuard};
@@ -23,6 +23,8 @@ use crate::common::output::{self, Output, counted, human_size};
 
 /// A warning names at most this many queues, and as many topics.
 const NAMES_SHOWN: usize = 10;
+/// From this value on, a JavaScript number cannot hold every integer.
+const JSON_INTEGER_END: u64 = 1 << 53;
 
 /// Create the data directories of a new cluster from a backup.
 ///
@@ -104,6 +106,10 @@ impl RestoreReport {
             "restored {source}data directories: {directories}\nStart all servers with {auth}the same --cluster list to \
              bootstrap the new cluster.\n"
         );
+        text.push_str(
+            "What the old cluster delivered after the backup is delivered again. It is marked as redelivered, except for wills,\n\
+             jobs that were waiting for others, and delayed jobs that were run early.\n",
+        );
         if self.tiered_bytes > 0 {
             text.push_str(&format!(
                 "Topics have {} in the object store, so also give the servers the old cluster's --object-store and key.\n\
@@ -142,6 +148,16 @@ impl RestoreReport {
         };
         (!lines.is_empty())
             .then(|| format!("warning: as soon as the cluster {when},\n  {}\n{advice}", lines.join("\n  ")))
+    }
+
+    /// Says that ids have outgrown the integers of JavaScript, if they have.
+    fn inexact_ids_warning(&self) -> Option<String> {
+        (Id::at(self.start_after_index, 0).0 >= JSON_INTEGER_END).then(|| {
+            "warning: after this many restores in a row, message ids exceed 2^53. JavaScript rounds them, so the TypeScript client \
+             and the console\ncan act on the wrong job. If you use those, move the messages to a new cluster with `restante export` \
+             and `restante import`."
+                .to_owned()
+        })
     }
 
     /// Says what becomes of the backup's credentials, unless it has none.
@@ -184,7 +200,7 @@ impl Restore {
         directories.iter().try_for_each(|directory| files::give_to_owner(directory, &self.data))?;
         self.output.print(&report, RestoreReport::text)?;
         let missing = if let Source::Continuous(point) = &report.backup { point.warning() } else { None };
-        let warnings = [missing, report.overdue_warning(), report.credentials_warning()];
+        let warnings = [missing, report.overdue_warning(), report.inexact_ids_warning(), report.credentials_warning()];
         warnings.into_iter().flatten().for_each(|warning| output::print_stderr(&warning));
         Ok(())
     }

@@ -420,3 +420,19 @@ async fn back_up_when_slot_is_free(address: &str) -> restante_broker::backup::Su
     while within("a part", backup.next()).await.expect("a part").is_some() {}
     backup.summary().cloned().expect("backup is complete")
 }
+
+#[test]
+fn restore_warns_once_ids_outgrow_the_integers_of_javascript() {
+    let mut cluster = Cluster::start(1);
+    for restores in 1..=8 {
+        let file = cluster.directory().join("backup").display().to_string();
+        cluster.run(&["backup", &file]).ok();
+        let mut next = Cluster::prepare(1);
+        let restored = next.run(&["restore", &file, "--data", &next.data(0).display().to_string()]);
+        assert_eq!(restored.stderr.contains("message ids exceed 2^53"), restores == 8, "{}", restored.stderr);
+        assert!(restored.ok().contains("It is marked as redelivered, except for wills"));
+        next.start_all();
+        next.wait_for_leader();
+        cluster = next;
+    }
+}

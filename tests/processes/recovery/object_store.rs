@@ -246,8 +246,67 @@ async fn restored_cluster_copies_the_objects_of_its_origin() {
     assert!(site.restore(&new, &[&file]).ok().contains("in the object store"));
     new.start_all();
     wait_for("the copies", || (site.objects("/topics/").len() == 2 * inherited.len()).then_some(()));
-    fs::remove_dir_all(inherited[0].ancestors().nth(3).expect("the old cluster")).expect("remove");
+    let needs_origin = || site.run(&["object-store", "verify"]).stdout.contains("needs 1 object from the folder of");
+    let folder = |path: &PathBuf| path.ancestors().nth(2).map(Path::to_owned);
+    let origin = inherited[0].ancestors().nth(3).map(Path::to_owned);
+    wait_for("a snapshot of the new cluster", || {
+        site.objects("/manifests/").into_iter().find(|it| folder(it) != origin)
+    });
+    assert!(!needs_origin());
+    let copy = site.objects("/topics/").into_iter().find(|path| !inherited.contains(path)).expect("a copy");
+    new.kill_all();
+    fs::rename(&copy, site.path("aside")).expect("rename");
+    assert!(needs_origin());
+    fs::rename(site.path("aside"), &copy).expect("rename");
+
+    fs::remove_dir_all(origin.expect("the old cluster")).expect("remove");
+    new.start_all();
     assert_eq!(replay(&client(&new.addresses(), None).await, Start::Earliest).await, Ok(Vec::from_iter(1..=20)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_moves_to_another_store_by_a_rolling_restart() {
+    let old = Site::new();
+    let new = Site::new();
+    fs::copy(old.path("key"), new.path("key")).expect("copy");
+    let copy_store = || {
+        for from in old.objects("") {
+            let to = new.0.path().join(from.strip_prefix(old.0.path()).expect("an object"));
+            fs::create_dir_all(to.parent().expect("a folder")).expect("create");
+            // An upload becomes visible all at once. The cluster may have deleted the object meanwhile.
+            if !to.exists() && fs::copy(&from, new.path("upload")).is_ok() {
+                fs::rename(new.path("upload"), to).expect("rename");
+            }
+        }
+    };
+    let mut cluster = old.start(3, &[]);
+    let client = client(&cluster.addresses(), None).await;
+    publish(&client, 1..=10).await;
+    wait_until_tiered(&client, 10).await;
+    copy_store();
+
+    let flags =
+        ["--object-store", &new.path("store"), "--encryption-key", &new.path("key"), "--local-topic-bytes", "1"];
+    // A short retention makes the leader look for missing objects more often.
+    cluster.set_arguments(&[&flags[..], &["--backup-retention", "35s"]].concat());
+    let leader = cluster.wait_for_leader();
+    for (step, server) in [(1, (leader + 1) % 3), (2, (leader + 2) % 3), (3, leader)] {
+        publish(&client, step * 10 + 1..=step * 10 + 10).await;
+        wait_until_tiered(&client, step * 10 + 10).await;
+        assert!(cluster.stop(server).success());
+        cluster.start_server(server);
+        cluster.wait_until_equal();
+    }
+    // The new store lacks the last objects so far, which stops neither sends nor the cluster.
+    publish(&client, 41..=50).await;
+    copy_store();
+    drop(old);
+
+    wait_until_tiered(&client, 50).await;
+    assert_eq!(replay(&client, Start::Earliest).await, Ok(Vec::from_iter(1..=50)));
+    new.wait_for_backup(&cluster);
+    new.run(&["object-store", "verify"]).ok();
+    cluster.wait_until("a healthy cluster", |status| status["health"] == "healthy");
 }
 
 #[tokio::test(flavor = "multi_thread")]

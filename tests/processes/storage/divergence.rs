@@ -10,6 +10,7 @@ use restante_storage::Checkpoint;
 use serde_json::Value;
 
 use crate::limits::log_cost::metric;
+use crate::support::http::request;
 use crate::support::traffic::{Plan, Traffic};
 use crate::support::{Cluster, problems, row, wait_for};
 
@@ -95,6 +96,9 @@ fn servers_without_a_majority_that_agrees_keep_serving_and_alert() {
     });
     assert_eq!(metric(&cluster.address(1), "restante_state_disputed"), 1);
     cluster.run(&["send", "--to", "bob", "still served"]).ok();
+    // The snapshots of the continuous backup are read in the same way.
+    let backup = request(&cluster.address(2), "POST", "/v1/backups", &[], None);
+    assert!(backup.status != 200 && backup.text.contains("the state of server c differs"), "{}", backup.status);
 
     cluster.start_server(0);
     cluster.wait_until("the majority to decide", |status| {

@@ -4,6 +4,9 @@
 //! checkpoint that covers it is exported. Chunks are read only on demand, so a slow client costs no memory. It does
 //! cost disk space, because the checkpoint keeps the pages that the export still needs. Concurrent backups are
 //! therefore limited, and one that is too slow is aborted.
+//!
+//! The export starts only after the other servers had time to confirm the checkpoint's state, so that a server that has just diverged
+//! does not pass that state on.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +27,9 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The backup is aborted if no suitable checkpoint exists after this long.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a backup waits for a majority to confirm its state. Servers that lag cannot answer, so it then goes on unless one
+/// has contradicted.
+const VERIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A backup in progress, read part by part. Dropping it ends the backup.
 pub struct BackupReader {
@@ -64,14 +70,16 @@ impl BackupReader {
         self.export.as_ref().map(|export| export.position)
     }
 
-    /// Returns the part at `offset` and whether it is the last. The part is empty while the checkpoint is not ready.
+    /// Returns the part at `offset` and whether it is the last. The part is empty while the checkpoint is not ready, or
+    /// not verified.
     ///
     /// # Errors
-    /// The backup failed and cannot be continued: `offset` is out of order, the reader is too slow, or storage failed.
+    /// The backup failed and cannot be continued: `offset` is out of order, the reader is too slow, other servers contradict the
+    /// state, or storage failed.
     pub async fn read(&mut self, offset: u64) -> Result<(Bytes, bool), ErrorCode> {
         let replica = &self.replica;
+        let poll_deadline = runtime::now() + POLL_TIMEOUT;
         if self.export.is_none() {
-            let poll_deadline = runtime::now() + POLL_TIMEOUT;
             self.export = loop {
                 if let Some(export) = open_export(replica, self.min_index, self.is_urgent).await? {
                     break Some(export);
@@ -89,6 +97,12 @@ impl BackupReader {
         if offset != export.sent {
             return Err(aborted(format!("offset {offset} was requested, but the next offset is {}", export.sent)));
         }
+        while export.sent == 0 && export.awaits_verification(replica)? {
+            if runtime::now() >= poll_deadline {
+                return Ok((Bytes::new(), false));
+            }
+            runtime::sleep(CHECKPOINT_POLL_INTERVAL).await;
+        }
         export.fill(replica, self.is_urgent).await?;
         let part = export.ready.split_to(export.ready.len().min(limits::BACKUP_PART_BYTES));
         export.sent += part.len() as u64;
@@ -100,6 +114,8 @@ struct Export {
     reader: SnapshotReader,
     checkpoint: Checkpoint,
     position: (u64, Timestamp),
+    /// When to stop waiting for a majority to confirm the state.
+    verification_deadline: Instant,
     /// Size of the checkpoint file when the export started, in bytes.
     size: u64,
     /// Size of the stored messages at that time, in bytes.
@@ -148,6 +164,7 @@ async fn open_export(replica: &Arc<Replica>, min_index: u64, is_urgent: bool) ->
         reader,
         checkpoint,
         position,
+        verification_deadline: runtime::now() + VERIFICATION_TIMEOUT,
         size,
         state_bytes: replica.store.state_machine.lock().stored_bytes(),
         encoder: Some(encoder),
@@ -159,6 +176,22 @@ async fn open_export(replica: &Arc<Replica>, min_index: u64, is_urgent: bool) ->
 }
 
 impl Export {
+    /// Whether the comparison of effect hashes has yet to reach the checkpoint. Fails if it has found a difference.
+    fn awaits_verification(&self, replica: &Replica) -> Result<bool, ErrorCode> {
+        let comparison = replica.store.comparison.lock();
+        if comparison.has_verified(self.position.0) {
+            return Ok(false);
+        }
+        let is_overdue = runtime::now() >= self.verification_deadline;
+        if is_overdue && comparison.is_in_doubt() {
+            let name = &replica.me.name;
+            return Err(aborted(format!(
+                "the state of server {name} differs from that of others; see `restante status`"
+            )));
+        }
+        Ok(!is_overdue)
+    }
+
     /// Encodes the next chunk into `ready` once the previous one has been sent.
     async fn fill(&mut self, replica: &Arc<Replica>, is_urgent: bool) -> Result<(), ErrorCode> {
         if !self.ready.is_empty() {

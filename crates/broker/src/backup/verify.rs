@@ -31,6 +31,8 @@ pub struct Verified {
     pub topic_objects: u64,
     /// The number of those that are unreadable.
     pub lost_topic_objects: u64,
+    /// The number of those that this cluster's folder lacks, and that were read from the folder of another.
+    pub inherited_topic_objects: u64,
     /// A description of each object that is unreadable, and of each gap.
     pub losses: Vec<String>,
     /// A description of each state that has the wrong digest although its objects are intact.
@@ -159,14 +161,18 @@ impl Verifier<'_> {
     async fn read_topic_objects(&mut self, mut names: BTreeSet<TopicName>) -> Result<(), RestoreError> {
         names.retain(|name| self.read.insert(*name));
         let store = self.store;
-        let mut downloads = stream::iter(names).map(|name| store.get_inherited(name)).buffered(DOWNLOADS_MAX);
-        while let Some(messages) = downloads.next().await {
-            match messages {
+        let is_inherited = async |name| match store.get(name).await {
+            Err(error) if error.kind.concerns_object() => store.get_inherited(name).await.map(|_| true),
+            own => own.map(|_| false),
+        };
+        let mut downloads = stream::iter(names).map(is_inherited).buffered(DOWNLOADS_MAX);
+        while let Some(read) = downloads.next().await {
+            match read {
                 Err(error) if error.kind.concerns_object() => {
                     self.found.lost_topic_objects += 1;
                     self.found.losses.push(error.to_string());
                 }
-                messages => drop(messages?),
+                read => self.found.inherited_topic_objects += u64::from(read?),
             }
         }
         Ok(())

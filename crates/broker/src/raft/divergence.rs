@@ -112,6 +112,11 @@ impl Comparison {
         self.verified
     }
 
+    /// Whether all entries up to `index` that have a hash are verified.
+    pub fn has_verified(&self, index: u64) -> bool {
+        self.hashes.back().is_none_or(|(last, _)| self.verified >= Some(index.min(*last)))
+    }
+
     /// What the rounds so far have shown.
     pub fn finding(&self) -> &Finding {
         &self.finding
@@ -248,6 +253,9 @@ mod tests {
         servers.exchange(&[0, 1, 2, 3]);
         assert_eq!(servers.findings(), [Finding::None, Finding::None, diverged(377, true), diverged(2, true)]);
         assert_eq!(servers.all[0].verified(), Some(1000));
+        // Raft's own entries have no hash.
+        assert!(servers.all[0].has_verified(1001) && Comparison::default().has_verified(1));
+        assert!(servers.all[2].has_verified(376) && !servers.all[2].has_verified(377));
     }
 
     #[tokio::test]
