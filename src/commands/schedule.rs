@@ -6,9 +6,10 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use jiff::tz::TimeZoneDatabase;
 use restante_client::{Address, Client, MissedPolicy, OverlapPolicy, ScheduleHandle, ScheduleInfo, Timing};
 use restante_http::json;
-use restante_proto::{Name, limits};
+use restante_proto::{Name, Timestamp, limits};
 use serde_json::json;
 
 use crate::commands::send::ContentArgs;
@@ -212,7 +213,9 @@ impl Target {
         self.output.print(&json::Schedule::from(info.clone()), |_| {
             let mut lines = vec![with_next(if is_new { "created" } else { "updated" }, &info)];
             if matches!(info.schedule.timing, Timing::Cron { .. }) {
-                lines.extend(info.next.iter().skip(1).map(|at| format!("  then {at}")));
+                lines.extend(
+                    info.next.iter().skip(1).map(|at| format!("  then {}", in_zone(*at, &info.schedule.timing))),
+                );
             }
             lines.join("\n")
         })
@@ -272,11 +275,22 @@ impl Create {
     }
 }
 
+/// Formats an instant in RFC 3339, as a clock in the zone of a cron expression shows it. Other timings use UTC.
+fn in_zone(at: Timestamp, timing: &Timing) -> String {
+    let local = || {
+        let Timing::Cron { zone, .. } = timing else { return None };
+        let instant = jiff::Timestamp::from_millisecond(i64::try_from(at.0).ok()?).ok()?;
+        let offset = TimeZoneDatabase::bundled().get(zone).ok()?.to_offset(instant);
+        (!offset.is_zero()).then(|| format!("{:.3}", instant.display_with_offset(offset)))
+    };
+    local().unwrap_or_else(|| at.to_string())
+}
+
 /// Says what was done to a schedule, and what it does next.
-fn with_next(action: &str, ScheduleInfo { name, status, next, .. }: &ScheduleInfo) -> String {
+fn with_next(action: &str, ScheduleInfo { name, schedule, status, next, .. }: &ScheduleInfo) -> String {
     match next.first() {
         _ if status.paused => format!("{action} schedule {name}; it is paused"),
-        Some(next) => format!("{action} schedule {name}; next at {next}"),
+        Some(next) => format!("{action} schedule {name}; next at {}", in_zone(*next, &schedule.timing)),
         None => format!("{action} schedule {name}; it has no further occurrence"),
     }
 }
@@ -300,6 +314,7 @@ fn show(ScheduleInfo { name, schedule, status, next, owners }: &ScheduleInfo) ->
         grouped(status.missed),
         grouped(status.overlapped)
     );
+    let time = |at| in_zone(at, &schedule.timing);
     let lines = [
         Some(("timing", printable(&schedule.timing.to_string()))),
         Some(("to", schedule.to.to_string())),
@@ -310,7 +325,7 @@ fn show(ScheduleInfo { name, schedule, status, next, owners }: &ScheduleInfo) ->
         Some(("overlap", overlap.to_owned())),
         Some(("owners", ObjectOwner::list(owners))).filter(|(_, list)| !list.is_empty()),
         Some(("totals", totals)),
-        status.last.map(|(at, id)| ("last", format!("{at}, with the id {id}"))),
+        status.last.map(|(at, id)| ("last", format!("{}, with the id {id}", time(at)))),
         status.declared_by.as_ref().map(|release| ("declared", format!("by {release}"))),
         status
             .omitted_by
@@ -318,7 +333,7 @@ fn show(ScheduleInfo { name, schedule, status, next, owners }: &ScheduleInfo) ->
             .map(|release| ("paused", format!("{release} no longer declares it; resume or delete it"))),
         status.blocked.map(|rejection| ("blocked", rejection.to_string())),
     ];
-    let next = next.iter().enumerate().map(|(index, at)| (if index == 0 { "next" } else { "" }, at.to_string()));
+    let next = next.iter().enumerate().map(|(index, at)| (if index == 0 { "next" } else { "" }, time(*at)));
     let warnings = schedule.timing.warnings().into_iter().map(|warning| ("warning", printable(&warning)));
     let title = format!("schedule {name}{}", if status.paused { " (paused)" } else { "" });
     stats::describe(&title, &lines.into_iter().flatten().chain(warnings).chain(next).collect::<Vec<_>>())
@@ -333,14 +348,14 @@ fn list(schedules: &[ScheduleInfo]) -> String {
             _ if let Some(release) = &status.omitted_by => format!("paused: omitted by {release}"),
             _ if status.paused => "paused".to_owned(),
             _ if status.blocked.is_some() => "blocked".to_owned(),
-            next => next.map_or("never".to_owned(), ToString::to_string),
+            next => next.map_or("never".to_owned(), |at| in_zone(*at, &schedule.timing)),
         };
         [
             name.to_string(),
             printable(&schedule.timing.to_string()),
             schedule.to.to_string(),
             next,
-            status.last.map_or("-".to_owned(), |(at, _)| at.to_string()),
+            status.last.map_or("-".to_owned(), |(at, _)| in_zone(at, &schedule.timing)),
             grouped(status.sent),
             grouped(status.missed),
             grouped(status.overlapped),

@@ -325,6 +325,8 @@ fn redrive_takes_a_range_and_points_to_the_dead_letter_queue() {
     assert_eq!(cli(&cluster, "queue redrive jobs.dlq --from 2 --up-to 3 --json").json()["moved"], 2);
     assert_eq!(payloads(&cluster, "queue peek jobs"), ["b", "c"]);
     assert_eq!(payloads(&cluster, "queue peek jobs.dlq"), ["a", "d"]);
+    cli(&cluster, "queue set jobs --max-messages 3").ok();
+    cli(&cluster, "queue redrive jobs.dlq").fails(3, "1 message stayed in queue jobs.dlq");
 }
 
 #[test]
@@ -339,7 +341,7 @@ fn schedules_are_created_paused_run_and_deleted() {
     assert!(cli(&cluster, "schedule list").ok().starts_with("no schedules"));
     let created = create("0 9 29 2 *", "Asia/Tokyo").ok();
     assert!(
-        created.starts_with("created schedule leap; next at ") && created.ends_with("-02-29T00:00:00.000Z\n"),
+        created.starts_with("created schedule leap; next at ") && created.ends_with("-02-29T09:00:00.000+09:00\n"),
         "{created}"
     );
     assert_eq!(created.lines().count(), 5, "{created}");
@@ -378,6 +380,7 @@ fn family_is_retained_replayed_and_given_cursors() {
     for line in ["replay orders.>", "replay orders.> --from 1h", "topic read orders.> --from 2000-01-01"] {
         assert_eq!(payloads(&cluster, line), ["a", "b", "c"], "{line}");
     }
+    cli(&cluster, "replay orders.paid.>").fails(3, "restante topic retain 'orders.paid.>'");
     assert_eq!(cli(&cluster, "replay orders.> --from 2999-01-01").ok(), "");
     assert_eq!(objects(&cluster, "replay orders.> --last 2")[0]["topic"], "orders.paid.eu");
     cli(&cluster, "cursor move orders.> audit 3").ok();
