@@ -172,7 +172,10 @@ impl Cert {
 
 /// Says who needs the changed CA certificates.
 fn distribute(directory: &ClusterDirectory, kind: CaKind) -> String {
-    let clients = if kind == CaKind::Server { " and every client" } else { "" };
+    let clients = match kind {
+        CaKind::Server => format!(" and every client. Browsers need {}", directory.browser_ca().display()),
+        CaKind::Client => String::new(),
+    };
     format!("Copy {} to every server{clients}.", directory.trusted(kind).display())
 }
 
@@ -200,7 +203,12 @@ fn issue_server(
         _ => args.alt_names.clone(),
     };
     let entry = ServerEntry { address, alt_names };
+    let known_hosts = Vec::from_iter(directory.servers().values().flat_map(ServerEntry::hosts));
     directory.issue_server(&name, &entry, args.lifetime.valid_for)?;
+    let browsers = match entry.hosts().iter().all(|host| known_hosts.contains(host)) {
+        true => String::new(),
+        false => format!("To open the console under a new name, import {} again.\n", directory.browser_ca().display()),
+    };
     let folder = directory.server_folder(&name);
     let config = directory.server_config(&name);
     let address = &entry.address;
@@ -218,7 +226,7 @@ fn issue_server(
         ),
     };
     Ok(format!(
-        "Issued a certificate for {}, valid for {}.\n{next}\n",
+        "Issued a certificate for {}, valid for {}.\n{next}\n{browsers}",
         entry.hosts().join(", "),
         args.lifetime.describe()
     ))

@@ -13,8 +13,8 @@ use crate::common::values::{self, ClusterList, Servers};
 
 /// Create the certificates, config files and admin credential for a secure cluster.
 ///
-/// Writes one CA for servers and one for clients, a folder for each server, admin.toml with the first admin token, and
-/// metrics.token for Prometheus. It starts nothing, and never overwrites a file.
+/// Writes one CA for servers and one for clients, a folder for each server, admin.toml with the first admin token,
+/// browser-ca.pem for browsers, and metrics.token for Prometheus. It starts nothing, and never overwrites a file.
 ///
 /// Each server's folder is prepared for its first start. If you change `data` in a config file, run `restante prepare` once.
 #[derive(Debug, Args)]
@@ -31,6 +31,9 @@ pub struct Init {
     /// Directory to write; must be absent or empty
     #[arg(long, value_name = "DIR", default_value = DEFAULT_DIRECTORY)]
     dir: PathBuf,
+    /// Succeed, and change nothing, if an earlier run has completed the directory
+    #[arg(long)]
+    if_not_exists: bool,
     #[command(flatten)]
     certificate: ServerCertificateArgs,
 }
@@ -51,6 +54,9 @@ fn servers(text: &str) -> Result<Servers, String> {
 impl Init {
     pub fn run(&self) -> Result<(), Failure> {
         let ClusterList(servers) = self.servers.0.join(",").parse().map_err(|text| Failure::new(Exit::Usage, text))?;
+        if self.if_not_exists && ClusterDirectory::open(&self.dir).is_ok_and(|it| it.admin_context().exists()) {
+            return output::print(&format!("{} has the files of a cluster already.\n", self.dir.display()));
+        }
         let ServerCertificateArgs { alt_names, lifetime } = &self.certificate;
         let (directory, _) = ClusterDirectory::create(&self.dir, &servers, alt_names, lifetime.valid_for)?;
         let start = |ServerAddress { name, address }: &ServerAddress| {
@@ -64,12 +70,14 @@ impl Init {
              If its data belongs on another volume, set `data` in the file, and first run `restante prepare --config FILE`.\n\
              2. Use the cluster as its administrator:\n     \
              restante context import {}\n     \
-             restante status\n\
+             restante status\n   \
+             For the console, import {} into your browser.\n\
              3. Keep {dir} off the servers, and back it up. Its CA keys and admin.toml give full access.\n\
              \n\
              The certificates expire in {}. Renew them with `restante cert issue server NAME`.\n",
             servers.iter().map(start).collect::<String>(),
             directory.admin_context().display(),
+            directory.browser_ca().display(),
             lifetime.describe(),
             dir = self.dir.display(),
         ))

@@ -3,6 +3,7 @@
 use clap::Args;
 use restante_broker::hash_token;
 use restante_client::{AuthFailure, Client, Credentials, Error, ErrorCode, Identity, Secret, Timestamp};
+use restante_proto::security::access::TokenInfo;
 use restante_proto::security::auth::LOGIN_TOKEN_DESCRIPTION;
 use serde_json::json;
 
@@ -155,27 +156,68 @@ async fn revoke(mut connection: Connection, token: &Secret) -> Result<(), Failur
     }
 }
 
-/// Revokes the tokens that `user` got by logging in with a password, except the one that `connection` uses. Names the
-/// user's other tokens on stderr, because they stay valid.
-pub async fn end_other_logins(client: &Client, connection: &Connection, user: &str) -> Result<(), Failure> {
-    let own = connection.security.token.as_ref().map(Token::read).transpose()?.map(|token| hash_token(&token).id());
-    let others = client.access().tokens(Some(user)).await?.into_iter().filter(|token| Some(token.id) != own);
-    let (logins, kept): (Vec<_>, Vec<_>) = others.partition(|token| token.description == LOGIN_TOKEN_DESCRIPTION);
-    for token in &logins {
-        match client.access().revoke_token(token.id).await {
-            Ok(()) | Err(Error::Rejected(ErrorCode::NotFound { .. })) => {}
-            Err(error) => return Err(error.into()),
+/// A user's tokens, as listed before a change of its password.
+pub struct TokensBefore {
+    /// The token with which this command connects, if that is the user's and from a login.
+    own_login: Option<TokenInfo>,
+    other_logins: Vec<TokenInfo>,
+    /// The number of the user's other tokens, which stay valid.
+    kept: u64,
+}
+
+impl TokensBefore {
+    pub async fn list(client: &Client, connection: &Connection, user: &str) -> Result<Self, Failure> {
+        let own = connection.security.token.as_ref().map(Token::read).transpose()?.map(|token| hash_token(&token).id());
+        let all = client.access().tokens(Some(user)).await?.into_iter();
+        let (logins, kept): (Vec<_>, Vec<_>) = all.partition(|token| token.description == LOGIN_TOKEN_DESCRIPTION);
+        let (own_login, other_logins): (Vec<_>, _) = logins.into_iter().partition(|token| Some(token.id) == own);
+        let kept = kept.iter().filter(|token| Some(token.id) != own).count() as u64;
+        Ok(Self { own_login: own_login.into_iter().next(), other_logins, kept })
+    }
+
+    /// Replaces this command's login token in the contexts, because a change that is made with the password revokes it too.
+    /// `client` has logged in with the new password.
+    pub async fn renew_own_login(&self, client: &Client) -> Result<(), Failure> {
+        let Some(old) = &self.own_login else { return Ok(()) };
+        let holds_it = |context: &Context| context.token.as_ref().is_some_and(|it| hash_token(it).id() == old.id);
+        if Contexts::load()?.contexts.values().any(holds_it) {
+            let new = client.access().create_token(&old.user, LOGIN_TOKEN_DESCRIPTION, old.expires_at).await?;
+            Contexts::update(|contexts| {
+                let holders = contexts.contexts.values_mut().filter(|context| holds_it(context));
+                holders.for_each(|context| context.token = Some(new.secret.clone()));
+                Ok(())
+            })?;
+        } else {
+            print_stderr("note: the token of this command is revoked; get a new one with `restante login`");
         }
+        revoke_listed(client, old).await
     }
-    if !logins.is_empty() {
-        print_stderr(&format!("note: revoked {} from `restante login`", counted(logins.len() as u64, "token")));
+
+    /// Reports on stderr what the change has done to the other tokens of `user`. Servers before 0.4 do not revoke those from logins,
+    /// so this does.
+    pub async fn end_other_logins(&self, client: &Client, connection: &Connection, user: &str) -> Result<(), Failure> {
+        for token in &self.other_logins {
+            revoke_listed(client, token).await?;
+        }
+        if let count @ 1.. = self.other_logins.len() as u64 {
+            print_stderr(&format!("note: revoked {} from `restante login`", counted(count, "token")));
+        }
+        if self.kept > 0 {
+            let kept = counted(self.kept, "other token");
+            let namespace =
+                connection.security.namespace.as_ref().map_or(String::new(), |it| format!(" --namespace {it}"));
+            print_stderr(&format!("note: {user} keeps {kept}; see `restante token list {user}{namespace}`"));
+        }
+        Ok(())
     }
-    if !kept.is_empty() {
-        let kept = counted(kept.len() as u64, "other token");
-        let namespace = connection.security.namespace.as_ref().map_or(String::new(), |it| format!(" --namespace {it}"));
-        print_stderr(&format!("note: {user} keeps {kept}; see `restante token list {user}{namespace}`"));
+}
+
+/// Succeeds if the token is gone already.
+async fn revoke_listed(client: &Client, token: &TokenInfo) -> Result<(), Failure> {
+    match client.access().revoke_token(token.id).await {
+        Ok(()) | Err(Error::Rejected(ErrorCode::NotFound { .. })) => Ok(()),
+        Err(error) => Err(error.into()),
     }
-    Ok(())
 }
 
 fn is_gone(error: &Error) -> bool {

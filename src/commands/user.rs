@@ -9,7 +9,8 @@ use restante_proto::security::ownership::ShownObject;
 use restante_proto::{Name, limits};
 use serde_json::json;
 
-use crate::commands::{login, usage};
+use crate::commands::login::TokensBefore;
+use crate::commands::usage;
 use crate::common::confirm::Confirm;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
@@ -159,11 +160,7 @@ impl User {
         // Ask before connecting, because a prompt blocks the connection's heartbeats.
         let password = match &self.command {
             Command::Password { name: None, password_stdin, .. } => {
-                let name = change_own_password(connection, *password_stdin).await;
-                let name = name.context("cannot change the password")?;
-                let mut connection = connection.clone();
-                connection.security.namespace = None;
-                connection.with_client(async |client| end_other_logins(client, &connection, &name).await).await?;
+                let name = change_own_password(connection, *password_stdin).await?;
                 return self.report("password_set", &name, format!("set the password of {name}"));
             }
             Command::Create { password: false, password_stdin: false, .. }
@@ -189,10 +186,12 @@ impl User {
             }
             Command::Password { name: Some(name), generate: true, .. } => {
                 let (password, hash) = generate_password();
+                let tokens = TokensBefore::list(client, connection, name).await;
+                let tokens = tokens.context(cannot("change the password of", name))?;
                 access.import_password(name, &hash).await.context(cannot("change the password of", name))?;
                 // The password is shown even if the rest fails, because it cannot be read again.
                 self.report_generated("password_set", name, password.expose())?;
-                end_other_logins(client, connection, name).await
+                end_other_logins(&tokens, client, connection, name).await
             }
             Command::Create { name, roles, .. } => {
                 access.create_user(name, &strs(roles)).await.context(cannot("create", name))?;
@@ -222,8 +221,10 @@ impl User {
             }
             Command::Password { name: None, .. } => unreachable!("one's own password is changed on another connection"),
             Command::Password { name: Some(name), .. } => {
+                let tokens = TokensBefore::list(client, connection, name).await;
+                let tokens = tokens.context(cannot("change the password of", name))?;
                 access.set_password(name, password).await.context(cannot("change the password of", name))?;
-                end_other_logins(client, connection, name).await?;
+                end_other_logins(&tokens, client, connection, name).await?;
                 let verb = if password.is_some() { "set" } else { "removed" };
                 self.report(&format!("password_{verb}"), name, format!("{verb} the password of {name}"))
             }
@@ -308,8 +309,13 @@ impl User {
     }
 }
 
-async fn end_other_logins(client: &Client, connection: &Connection, name: &Name) -> Result<(), Failure> {
-    let ended = login::end_other_logins(client, connection, name).await;
+async fn end_other_logins(
+    tokens: &TokensBefore,
+    client: &Client,
+    connection: &Connection,
+    name: &Name,
+) -> Result<(), Failure> {
+    let ended = tokens.end_other_logins(client, connection, name).await;
     ended.context(format_args!("changed the password of {name}, but cannot end its other logins"))
 }
 
@@ -358,10 +364,29 @@ fn check_length(password: String) -> Result<String, Failure> {
     }
 }
 
-/// Changes the caller's password over a connection that logs in with the current one. Returns the user's name.
+/// Changes the caller's password, and keeps it logged in. Returns the user's name.
 async fn change_own_password(connection: &Connection, from_stdin: bool) -> Result<Name, Failure> {
     let mut connection = connection.clone();
     connection.security.namespace = None;
+    let (user, tokens, client) =
+        replace_password(&connection, from_stdin).await.context("cannot change the password")?;
+    let client = client.context(format_args!("changed the password of {user}, but cannot log in with it"))?;
+    let finished = async {
+        let renewed = tokens.renew_own_login(&client).await;
+        renewed.context(format_args!("changed the password of {user}, but cannot store a new token"))?;
+        end_other_logins(&tokens, &client, &connection, &user).await
+    };
+    let finished = finished.await;
+    client.close().await;
+    finished.map(|()| user)
+}
+
+/// Changes the caller's password over a connection that logs in with the current one. Returns the user's name, its earlier
+/// tokens, and the result of a login with the new password.
+async fn replace_password(
+    connection: &Connection,
+    from_stdin: bool,
+) -> Result<(Name, TokensBefore, Result<Client, Error>), Failure> {
     let identity = connection.with_client(async |client| Ok(client.access().identity().await?)).await?;
     let user = identity.user.ok_or_else(|| Failure::new(Exit::Usage, "authentication is off, so name the user"))?;
     let given = secrets::password(from_stdin, "Current password")?;
@@ -379,15 +404,16 @@ async fn change_own_password(connection: &Connection, from_stdin: bool) -> Resul
         settings.credentials = Some(Credentials::password(&login, password));
         Client::connect_with(settings).await
     };
+    let tokens = connection.with_client(async |client| TokensBefore::list(client, connection, &user).await).await?;
     let client = log_in(current).await?;
     let changed = client.access().set_password(&user, Some(&new)).await;
     client.close().await;
     match changed {
+        Ok(()) => Ok((user, tokens, log_in(&new).await)),
         // The change ends the login, which may happen before its reply is sent.
-        Err(Error::Unknown { .. }) => log_in(&new).await?.close().await,
-        changed => changed?,
+        Err(Error::Unknown { .. }) => Ok((user, tokens, Ok(log_in(&new).await?))),
+        Err(error) => Err(error.into()),
     }
-    Ok(user)
 }
 
 fn list(users: &[UserInfo]) -> String {

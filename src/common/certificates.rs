@@ -1,12 +1,14 @@
 //! Creates CAs and certificates, with the extensions that strict verifiers demand. Keys are ECDSA P-256.
 
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use clap::ValueEnum;
 use rand::RngExt as _;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    BasicConstraints, CertificateParams, CidrSubnet, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
+    GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints,
 };
 use restante_runtime::tls::TIMED_SERIAL_PREFIX;
 use time::OffsetDateTime;
@@ -47,11 +49,28 @@ impl Identity {
     pub fn new_ca(kind: CaKind) -> Result<Self, Failure> {
         // Verifiers look a CA up by its name, so each gets its own.
         let name = format!("Restante {} CA {:08x}", kind.name(), restante_runtime::rng().random::<u32>());
-        let mut params = params(&name, Vec::new(), CA_LIFETIME)?;
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = generate_key()?;
-        Ok(Self { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
+        Ok(Self { certificate: ca_params(&name)?.self_signed(&key)?.pem(), key: key.serialize_pem() })
+    }
+
+    /// Returns another certificate for this CA's name and key, which vouches only for TLS servers at `hosts` and their subdomains.
+    ///
+    /// A browser would trust the CA's own certificate for every site. That one has no such limit, so that a server can be added
+    /// without giving every client a new file.
+    pub fn limited_to(&self, hosts: &BTreeSet<String>) -> Result<String, Failure> {
+        let unreadable =
+            || Failure::new(Exit::Usage, "the certificate of the servers' CA is unreadable, or has no common name");
+        let (_, pem) = x509_parser::pem::parse_x509_pem(self.certificate.as_bytes()).map_err(|_| unreadable())?;
+        let ca = pem.parse_x509().map_err(|_| unreadable())?;
+        let name = ca.subject().iter_common_name().find_map(|name| name.as_str().ok()).ok_or_else(unreadable)?;
+        let mut params = ca_params(name)?;
+        params.not_before = ca.validity().not_before.to_datetime();
+        params.not_after = ca.validity().not_after.to_datetime();
+        // The default is derived from the key, and browsers reject two certificates with one issuer and serial number.
+        params.serial_number = Some(restante_runtime::rng().random::<u64>().into());
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        params.name_constraints = Some(name_constraints(hosts));
+        Ok(params.self_signed(&KeyPair::from_pem(&self.key)?)?.pem())
     }
 
     /// Issues a certificate from this CA. `hosts` are the DNS names and IP addresses for which it is valid.
@@ -89,6 +108,34 @@ impl Identity {
 /// dozens of handshakes at once, and a fleet of devices thousands.
 fn generate_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
+fn ca_params(name: &str) -> Result<CertificateParams, Failure> {
+    let mut params = params(name, Vec::new(), CA_LIFETIME)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    Ok(params)
+}
+
+/// Permits only `hosts`. A kind of name that the constraints do not mention would be unrestricted, so both kinds appear.
+fn name_constraints(hosts: &BTreeSet<String>) -> NameConstraints {
+    let network = |address: IpAddr, prefix| GeneralSubtree::IpAddress(CidrSubnet::from_addr_prefix(address, prefix));
+    let subtree = |host: &String| match host.parse() {
+        Ok(address @ IpAddr::V4(_)) => network(address, 32),
+        Ok(address @ IpAddr::V6(_)) => network(address, 128),
+        Err(_) => GeneralSubtree::DnsName(host.clone()),
+    };
+    let mut permitted_subtrees = Vec::from_iter(hosts.iter().map(subtree));
+    let mut excluded_subtrees = Vec::new();
+    let is_address = |host: &String| host.parse::<IpAddr>().is_ok();
+    if hosts.iter().all(is_address) {
+        // RFC 6761 reserves this domain.
+        permitted_subtrees.push(GeneralSubtree::DnsName("invalid".to_owned()));
+    }
+    if !hosts.iter().any(is_address) {
+        excluded_subtrees.extend([network(Ipv4Addr::UNSPECIFIED.into(), 0), network(Ipv6Addr::UNSPECIFIED.into(), 0)]);
+    }
+    NameConstraints { permitted_subtrees, excluded_subtrees }
 }
 
 fn params(name: &str, hosts: Vec<String>, lifetime: Duration) -> Result<CertificateParams, Failure> {

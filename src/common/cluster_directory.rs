@@ -4,6 +4,7 @@
 //! admin.toml                     a context with the admin token
 //! metrics.token                  the token with which Prometheus scrapes the servers
 //! server-ca.pem, client-ca.pem   the trusted CA certificates: two of a kind while that CA is being replaced
+//! browser-ca.pem                 the servers' CA that signs, limited to the names of the servers
 //! ca-keys/                       the CAs that sign new certificates, with their private keys
 //! servers.toml                   each server's address and other names
 //! servers/NAME/                  everything that one server needs, prepared for its first start
@@ -121,6 +122,7 @@ impl ClusterDirectory {
             files::replace(&directory.signer(kind), &ca.to_pem(), Access::Owner)?;
         }
         directory.save_servers()?;
+        directory.write_browser_ca()?;
         files::replace(&root.join(METRICS_TOKEN_FILE), new_token().expose(), Access::Owner)?;
         let token = new_token();
         for (name, entry) in &directory.servers {
@@ -150,6 +152,11 @@ impl ClusterDirectory {
     /// The file with the trusted CA certificates of one kind.
     pub fn trusted(&self, kind: CaKind) -> PathBuf {
         self.root.join(ca_file(kind))
+    }
+
+    /// The certificate with which a browser trusts the servers, and no other site.
+    pub fn browser_ca(&self) -> PathBuf {
+        self.root.join("browser-ca.pem")
     }
 
     /// The contexts file with the admin token.
@@ -183,6 +190,7 @@ impl ClusterDirectory {
         self.write_server_certificate(name, entry, lifetime)?;
         self.servers.insert(name.to_string(), entry.clone());
         self.save_servers()?;
+        self.write_browser_ca()?;
         if self.server_config(name).exists() {
             return Ok(());
         }
@@ -210,7 +218,8 @@ impl ClusterDirectory {
         let ca = Identity::new_ca(kind)?;
         let previous = files::read_text(&self.trusted(kind))?;
         self.set_trusted(kind, &format!("{}{previous}", ca.certificate))?;
-        files::replace(&self.signer(kind), &ca.to_pem(), Access::Owner)
+        files::replace(&self.signer(kind), &ca.to_pem(), Access::Owner)?;
+        if kind == CaKind::Server { self.write_browser_ca() } else { Ok(()) }
     }
 
     /// Stops trusting all CAs of one kind but the one that signs.
@@ -224,6 +233,11 @@ impl ClusterDirectory {
             .into_iter()
             .chain(copies)
             .try_for_each(|path| files::replace(&path, certificates, Access::Everyone))
+    }
+
+    fn write_browser_ca(&self) -> Result<(), Failure> {
+        let hosts = self.servers.values().flat_map(ServerEntry::hosts).collect();
+        files::replace(&self.browser_ca(), &self.read_signer(CaKind::Server)?.limited_to(&hosts)?, Access::Everyone)
     }
 
     fn save_servers(&self) -> Result<(), Failure> {

@@ -191,10 +191,9 @@ impl From<client::Error> for Failure {
             Error::TlsRequired { .. } | Error::Tls { error: TlsError::Untrusted(_), .. } => {
                 failure.hint("Pass the cluster's CA certificate with --ca, or choose a context with --context.")
             }
-            Error::Rejected(ErrorCode::FeatureLevel { .. }) => failure.hint(
-                "The feature level rises once every server has run this version without --max-feature-level; see \
-                 `restante status`.",
-            ),
+            Error::Rejected(ErrorCode::FeatureLevel { .. }) => {
+                failure.hint("The column LEVEL of `restante status` shows which servers hold the level back.")
+            }
             Error::PlaintextCredentials { .. } => {
                 failure.hint("Pass --tls or --ca. If something else encrypts the traffic, pass --allow-plaintext.")
             }

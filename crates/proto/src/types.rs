@@ -853,7 +853,10 @@ pub enum ErrorCode {
     )]
     ReservedName,
     /// The command needs a higher feature level than the cluster has.
-    #[error("the request needs feature level {required}, but the cluster is at {current}; upgrade all servers")]
+    #[error(
+        "the request needs feature level {required}, but the cluster is at {current}; upgrade all servers, and run them without \
+         --max-feature-level"
+    )]
     FeatureLevel {
         /// The level that the command needs.
         required: FeatureLevel,

@@ -23,7 +23,8 @@ pub use checkpoint::{
     SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError, is_message_segment, is_sorted_file,
 };
 pub use directory::{
-    ADMIN_TOKEN_FILE, Addresses, DataDirectory, Identity, Intent, OpenError, PREPARED_FILE, Preparation, RestoreGuard,
-    RestoreInfo, has_object_store, is_secured, read_divergence, set_has_object_store, set_secured, write_divergence,
+    ADMIN_TOKEN_FILE, Addresses, DataDirectory, Identity, Intent, OpenError, PREPARED_FILE, Preparation, ProviderKeys,
+    RestoreGuard, RestoreInfo, has_object_store, is_secured, read_divergence, set_has_object_store, set_secured,
+    write_divergence,
 };
 pub use wal::{MetaKey, ScrubCursor, Wal, WalEntry, WalError, WalSettings, is_full, salvage};

@@ -53,7 +53,7 @@ impl PathWatch {
             "A volume was mounted or unmounted, or a directory or a symbolic link was moved, replaced or deleted.\n\
              The server has written only to the directory on which it started. Put that back, and start the server again.\n\
              If it started before its volume was mounted, what it has stored since lies under the mount point: see\n\
-             \"A volume was not mounted\" in the guide \"Operate a cluster\".",
+             \"A volume was not mounted\" in the guide \"Troubleshoot a cluster\".",
         ))
     }
 }

@@ -1,6 +1,6 @@
 //! The flags that name a server and say where it is, and the defaults that its data directory supplies.
 
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -77,21 +77,6 @@ fn wildcard_port(address: &str) -> Option<u16> {
 /// Returns an address at which this machine reaches a server that listens on `listen`.
 pub fn local_address(listen: &str) -> String {
     wildcard_port(listen).map_or_else(|| listen.to_owned(), |port| format!("127.0.0.1:{port}"))
-}
-
-/// Warns if the host name in `listen` leads only to the loopback, as a machine's own name does on Debian. Blocks.
-pub fn warn_if_only_local(listen: &str) {
-    if !values::is_loopback(listen)
-        && let Ok(addresses) = listen.to_socket_addrs().map(Vec::from_iter)
-        && let Some(first) = addresses.first()
-        && addresses.iter().all(|address| address.ip().is_loopback())
-    {
-        let ip = first.ip();
-        let port = first.port();
-        tracing::warn!(
-            "{listen} resolves to {ip} on this machine, so no other can connect; add `--listen 0.0.0.0:{port}`"
-        );
-    }
 }
 
 fn advertised(text: &str) -> Result<String, String> {

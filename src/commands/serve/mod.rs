@@ -203,8 +203,6 @@ impl Serve {
         };
         let broker = server.broker().clone();
         self.log_start(broker.settings());
-        let listen = broker.settings().listen.clone();
-        restante_runtime::spawn(restante_runtime::blocking(move || location::warn_if_only_local(&listen)));
         systemd::ready();
         let watched = path.clone();
         let shutdown = async move {

@@ -7,18 +7,19 @@ use std::sync::{Arc, Mutex};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use mqtt_proto::v5;
-use restante_broker::{ADMIN_TOKEN_FILE, hash_token};
+use restante_broker::{ADMIN_TOKEN_FILE, generate_password, hash_token};
 use restante_proto::request::command::Command;
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::request::query::{Answer, Query};
 use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery, Identity, NamespaceQuota};
-use restante_proto::security::auth::{AuthFailure, Credentials, Secret};
+use restante_proto::security::auth::{AuthFailure, Credentials, LOGIN_TOKEN_DESCRIPTION, Secret};
 use restante_proto::wire::client::{Reply, Request, StatusDetail};
 use restante_proto::{CLIENT_MAGIC, CLIENT_VERSIONS, ErrorCode, Name, RequestId, Timestamp, limits};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
 use crate::protocols::mqtt::client as mqtt;
+use crate::support::http::request;
 use crate::support::raw::Raw;
 use crate::support::{Cluster, run, signal, wait_for};
 
@@ -137,11 +138,16 @@ impl User {
 
     #[track_caller]
     fn create_token(&self, user: &str, expires_at: Option<Timestamp>) -> Secret {
+        self.create_described_token(user, "", expires_at)
+    }
+
+    #[track_caller]
+    fn create_described_token(&self, user: &str, description: &str, expires_at: Option<Timestamp>) -> Secret {
         let secret = Secret::token(rand::random());
         let reply = self.ask(|raw, request_id| {
             let user = name(user);
             let token = secret.clone();
-            let description = String::new();
+            let description = description.to_owned();
             raw.request(&Request::CreateToken { request_id, user, token, description, expires_at });
         });
         assert!(
@@ -207,6 +213,55 @@ fn nothing_but_the_reason_is_sent_before_authentication() {
     let mut raw = Raw::silent(&admin.address);
     raw.write(&[&CLIENT_MAGIC[..], &(limits::HELLO_BYTES_MAX as u32 + 1).to_le_bytes()].concat());
     assert!(matches!(only_reply(raw), ErrorCode::Malformed(_)));
+}
+
+#[test]
+fn every_change_of_a_password_revokes_the_tokens_of_logins() {
+    let mut cluster = prepare(1, &[]);
+    let admin = start(&mut cluster);
+    let alice = admin.create_user("alice");
+    let service = admin.with_token(&admin.create_token("alice", None));
+    let log_in = || admin.with_token(&admin.create_described_token("alice", LOGIN_TOKEN_DESCRIPTION, None));
+    let wait_until_revoked = |login: User| wait_for("the revocation", || login.connect().err());
+
+    let login = log_in();
+    admin.set_password("alice", PASSWORD).expect("a password");
+    assert_eq!(login.failure(), AuthFailure::UnknownToken);
+
+    // This change closes the connection that has asked for it.
+    let login = log_in();
+    let mut open = alice.connect().expect("a login");
+    open.request(&Request::SetPassword { request_id: 1, user: name("alice"), password: None });
+    wait_until_revoked(login);
+
+    let login = log_in();
+    admin.change(AccessChange::ImportPassword { user: name("alice"), hash: generate_password().1 });
+    wait_until_revoked(login);
+    assert_eq!(service.identity().user, Some(name("alice")));
+}
+
+#[test]
+fn deleting_a_user_reports_what_has_ended_with_it() {
+    let mut cluster = prepare(1, &[]);
+    let admin = start(&mut cluster);
+    cluster.set_token(admin_token().expose());
+    cluster.run(&["queue", "create", "jobs"]).ok();
+    for user in ["idle", "native", "web"] {
+        admin.change(AccessChange::CreateUser { user: name(user), roles: vec![name("app")] });
+    }
+    for user in ["native", "web"] {
+        let token = admin.create_token(user, None);
+        run(cluster.restante(&["queue", "subscribe", "jobs", user]).env("RESTANTE_TOKEN", token.expose())).ok();
+    }
+    ["idle", "native"].into_iter().for_each(|user| admin.change(AccessChange::DeleteUser { user: name(user) }));
+    let bearer = format!("Bearer {}", admin_token().expose());
+    assert_eq!(request(&admin.address, "DELETE", "/v1/users/web", &[("Authorization", &bearer)], None).status, 204);
+    let events = || cluster.run(&["status", "--events"]).ok();
+    for user in ["native", "web"] {
+        let reported = format!("user {user} in namespace default was deleted, which has ended");
+        wait_for(&reported, || events().contains(&reported).then_some(()));
+    }
+    assert!(events().contains("(subscriptions: 1)") && !events().contains("user idle"), "{}", events());
 }
 
 #[test]
@@ -511,6 +566,22 @@ impl Provider {
         *self.body.lock().expect("no panic") =
             json!({ "keys": keys.iter().map(public).collect::<Vec<_>>() }).to_string();
     }
+}
+
+#[test]
+fn server_that_restarts_while_the_provider_is_down_accepts_its_jwts() {
+    let provider = Provider::start();
+    let key = SigningKey::new(1);
+    provider.publish(&[&key]);
+    let mut cluster = prepare(1, &jwt_arguments(&provider.url));
+    let carol = start(&mut cluster).with_token(&key.sign(json!({})));
+    carol.identity();
+    wait_for("the saved keys", || cluster.data(0).join("checkpoint/provider-keys").exists().then_some(()));
+    cluster.kill(0);
+    provider.body.lock().expect("no panic").clear();
+    start(&mut cluster);
+    assert_eq!(carol.identity().user, Some(name("carol")));
+    assert!(cluster.log(0).contains("cannot fetch the keys of the identity provider"));
 }
 
 #[test]

@@ -101,7 +101,7 @@ impl Broker {
         let shared = Shared {
             unauthenticated_slots: FairPool::new(process.settings.unauthenticated_connections()),
             unauthenticated_peer_slots: FairPool::new(UNAUTHENTICATED_PEERS_MAX),
-            authenticator: Authenticator::new(&process.settings, process.metrics.clone()),
+            authenticator: Authenticator::new(&process.settings, process.disk.clone(), process.metrics.clone()),
             incidents: IncidentLog::default(),
             allow_lists: Mutex::new(Arc::new(process.settings.allow_lists.clone())),
             process,

@@ -209,8 +209,13 @@ impl RequestSession {
             self.charge(|| count)?;
         }
         let record = describe_administration(command).map(|action| self.caller.begin_administration(action));
+        let follow_up = self.follow_up_of(command);
         let result = self.propose_authorized(self.author(), command).await;
         record.into_iter().for_each(|record| record.finish_with(&result));
+        if let Some(follow_up) = follow_up.filter(|_| result.is_ok()) {
+            // Boxed, because it would be part of the future of every operation.
+            Box::pin(self.follow_up(follow_up)).await?;
+        }
         result
     }
 
@@ -423,13 +428,15 @@ impl RequestSession {
         }
     }
 
-    /// Starts the audit record of a pipeline's command, if it needs one. The reply completes it.
+    /// Starts the audit record of a pipeline's command, if it needs one. The reply completes it, and starts any follow-up.
     #[inline]
     fn audit(&self, command: &Command<'_>) {
         if let Some(action) = describe_administration(command)
             && let Some(request_id) = command.request_id()
         {
-            self.caller.unanswered().entry(request_id).or_insert_with(|| self.caller.begin_administration(action));
+            let follow_up = self.follow_up_of(command);
+            let begin = || (self.caller.begin_administration(action), follow_up);
+            self.caller.unanswered().entry(request_id).or_insert_with(begin);
         }
     }
 

@@ -328,7 +328,7 @@ impl Pipeline {
         }
     }
 
-    /// Completes the audit records of the administration that `events` answer.
+    /// Completes the audit records of the administration that `events` answer, and starts its follow-ups.
     fn audit_replies(&self, events: &[SessionEvent]) {
         let mut unanswered = self.session.caller.unanswered();
         if unanswered.is_empty() {
@@ -340,7 +340,12 @@ impl Pipeline {
                 Reply::Rejected { request_id: Some(request_id), error_code } => (request_id, error_code),
                 _ => continue,
             };
-            unanswered.remove(request_id).into_iter().for_each(|record| record.finish(outcome));
+            let Some((record, follow_up)) = unanswered.remove(request_id) else { continue };
+            record.finish(outcome);
+            if let Some(follow_up) = follow_up.filter(|_| matches!(event.reply, Reply::Operated { .. })) {
+                let session = self.session.with_new_deadline();
+                drop(runtime::spawn(async move { session.follow_up(follow_up).await }));
+            }
         }
     }
 

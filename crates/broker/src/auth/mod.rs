@@ -22,7 +22,7 @@ use restante_proto::request::operation::Operation;
 use restante_proto::security::access::{ADMIN, IMPORTED_ADMIN};
 use restante_proto::security::auth::{Actor, AuthFailure, Credentials, Login, Secret, TokenHash, split_login_name};
 use restante_proto::{ErrorCode, Name, Timestamp};
-use restante_runtime::VerifiedCertificate;
+use restante_runtime::{Disk, VerifiedCertificate};
 use restante_state::{StateMachine, TokenUse};
 use sha2::{Digest, Sha256};
 
@@ -102,18 +102,20 @@ pub(crate) struct Authenticator {
     passwords: Passwords,
     jwt: Mutex<Option<Arc<JwtVerifier>>>,
     admin_token_hash: Option<TokenHash>,
+    disk: Arc<dyn Disk>,
     metrics: Arc<Metrics>,
 }
 
 impl Authenticator {
-    pub fn new(settings: &Settings, metrics: Arc<Metrics>) -> Self {
+    pub fn new(settings: &Settings, disk: Arc<dyn Disk>, metrics: Arc<Metrics>) -> Self {
         let auth = settings.auth.clone().unwrap_or_default();
         Self {
             audit: Audit::new(metrics.clone()),
             metrics_token_hash: Mutex::new(auth.metrics_token_hash),
             passwords: Passwords::new(auth.password_cost, settings.memory_limit),
-            jwt: Mutex::new(auth.jwt.map(|settings| Arc::new(JwtVerifier::new(settings)))),
+            jwt: Mutex::new(auth.jwt.map(|settings| Arc::new(JwtVerifier::new(settings, disk.clone())))),
             admin_token_hash: auth.admin_token_hash,
+            disk,
             metrics,
         }
     }
@@ -123,7 +125,7 @@ impl Authenticator {
         let mut verifier = self.jwt.lock();
         let differs = verifier.as_ref().map(|verifier| &*verifier.settings) != settings.as_ref();
         if differs {
-            *verifier = settings.map(|settings| Arc::new(JwtVerifier::new(settings)));
+            *verifier = settings.map(|settings| Arc::new(JwtVerifier::new(settings, self.disk.clone())));
         }
         differs
     }

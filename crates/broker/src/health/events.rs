@@ -299,6 +299,13 @@ impl Members {
             }
             for name in before.keys().filter(|name| !now.contains_key(*name)) {
                 replica.record(Info, "server_removed", name, format!("{name} was removed from the cluster"));
+                if replica.settings.peer_tls().is_some() && !replica.store.state_machine.lock().rejects_keys_of(name) {
+                    let message = format!(
+                        "the certificate of the removed server {name} still gives full access, because a member has used its key \
+                         too, or the cluster has not recorded it. Unless that key is in safe hands, replace the servers' CA"
+                    );
+                    replica.record(Warning, "server_key_accepted", name, message);
+                }
             }
             if level != *old_level {
                 let message = format!(

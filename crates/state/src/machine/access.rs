@@ -1,5 +1,6 @@
 //! Logins, permissions and namespaces.
 
+use restante_proto::limits::usage::{AccountUser, Resource};
 use restante_proto::security::access::{NamespaceInfo, NamespaceQuotas, TokenKind};
 use restante_proto::security::auth::KeyFingerprint;
 use restante_proto::security::auth::LOGIN_TOKEN_DESCRIPTION;
@@ -147,6 +148,24 @@ impl StateMachine {
         let is_login = |kind: &TokenKind| matches!(kind, TokenKind::Api { user: of, description } if of == user && description == LOGIN_TOKEN_DESCRIPTION);
         let tokens = self.catalog.access.tokens.iter();
         tokens.filter(|(_, token)| token.namespace == namespace && is_login(&token.kind)).map(|(id, _)| *id).collect()
+    }
+
+    /// What ends if the stored user `user` is deleted, as the number of objects of each kind that are charged to it. A shared object
+    /// is counted even if another owner would keep it.
+    pub fn ending_with_user(&self, namespace: NamespaceId, user: &Name) -> Vec<(Resource, u64)> {
+        let accounts = &self.catalog.accounts;
+        let account = self.catalog.access.stored_subject(namespace, user).and_then(|subject| {
+            let user = AccountUser::of(&Actor { namespace, subject: Some(subject) });
+            accounts.get(accounts.find(&(namespace, user))?)
+        });
+        let kinds = Resource::ALL.into_iter().filter(|kind| kind.ends_with_user());
+        kinds.filter_map(|kind| Some((kind, account?.totals.of(kind).count))).filter(|(_, count)| *count > 0).collect()
+    }
+
+    /// Whether the keys of the removed server `server` are known, and no member has used one of them.
+    pub fn rejects_keys_of(&self, server: &str) -> bool {
+        let keys = self.catalog.servers.names.get(server).map_or(&[][..], |server| &server.keys);
+        !keys.is_empty() && keys.iter().all(|key| self.removed_server_with_key(*key).is_some())
     }
 
     /// The removed server that has used `key` for its peer connections, unless a member has used it too.

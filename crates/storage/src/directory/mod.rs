@@ -12,7 +12,7 @@
 //! admin-token     the hash of an admin token, from `restante auth recover` until it is installed
 //! log/            the write-ahead log
 //! checkpoint/     the state: the catalog `state.redb`, sorted files `<number>.sst` and message segments `<number>.msg`;
-//!                 also the `ballast`, and `has-object-store` once the cluster has used an object store
+//!                 also the `ballast`, `has-object-store` once the cluster has used an object store, and the cache `provider-keys`
 //! quarantine/     damaged data, kept for inspection
 //! setting-aside   the destination of a move to quarantine that is in progress
 //! ```
@@ -21,6 +21,7 @@ mod addresses;
 mod diverged;
 mod object_store;
 mod prepared;
+mod provider_keys;
 mod quarantine;
 mod restore;
 mod secured;
@@ -36,6 +37,7 @@ pub use self::addresses::Addresses;
 pub use self::diverged::{read_divergence, write_divergence};
 pub use self::object_store::{has_object_store, set_has_object_store};
 pub use self::prepared::{Intent, PREPARED_FILE, Preparation};
+pub use self::provider_keys::ProviderKeys;
 pub use self::restore::{RestoreGuard, RestoreInfo};
 pub use self::secured::{is_secured, set_secured};
 use crate::small_file::{self, FileKind, ReadError};

@@ -254,6 +254,8 @@ fn certificate_of_a_removed_server_is_rejected_unless_a_member_uses_it() {
     cluster.wait_for_log("d", "has recorded the key");
     cluster.run("server remove d --yes").ok();
     cluster.addresses.remove("d");
+    cluster.wait_for_log("a", "the certificate of the removed server d still gives full access");
+    assert!(!cluster.log("a").contains("the certificate of the removed server c"));
     cluster.stop("b");
     cluster.start_server("b", "");
     cluster.wait_until_ready();
@@ -407,4 +409,25 @@ fn security_is_turned_on_one_server_at_a_time() {
     }
     secure.wait_until_ready();
     assert!(secure.run("consume bob --count 1").ok().contains("from before"));
+}
+
+#[tokio::test]
+async fn browser_ca_vouches_only_for_the_names_of_the_servers() {
+    let cluster = SecureCluster::start(1, "");
+    let connect = async |ca: &str| {
+        let tls = ClientTls::new().ca_file(cluster.path(ca));
+        exchange(&cluster.addresses["a"], Some(tls), b"GET /health/live HTTP/1.0\r\n\r\n").await
+    };
+    assert!(connect("browser-ca.pem").await.is_ok());
+
+    // Whoever has the CA's key can issue a certificate for any name.
+    for host in ["bank.example.com", "192.0.2.1"] {
+        fs::copy(cluster.path("browser-ca.pem"), cluster.path("imported.pem")).unwrap();
+        let reloads = || cluster.log("a").matches("reloaded the TLS files").count();
+        let before = reloads();
+        assert!(cluster.run(&format!("cert issue server a --alt-name {host}")).ok().contains("browser-ca.pem again"));
+        wait_for("the reload", || (reloads() > before).then_some(()));
+        assert!(connect("imported.pem").await.is_err(), "{host}");
+        assert!(connect("server-ca.pem").await.is_ok() && connect("browser-ca.pem").await.is_ok(), "{host}");
+    }
 }

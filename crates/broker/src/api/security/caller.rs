@@ -21,6 +21,7 @@ use crate::api::decision::{self, Ruling, applied_index};
 use crate::api::limits::quotas::NamespacePermit;
 use crate::api::security::access::Request;
 use crate::api::security::checker::Checker;
+use crate::api::security::follow_up::FollowUp;
 use crate::auth::audit::{Audit, Who};
 use crate::auth::{Presented, catch_up, hash_token, renew_claims};
 use crate::config::remote::Remote;
@@ -59,7 +60,7 @@ struct Inner {
     /// they stay valid.
     checked: Mutex<BTreeSet<Id>>,
     /// The administration that a pipeline has submitted and that is not yet answered, for the audit log.
-    unanswered: Mutex<BTreeMap<RequestId, Administration>>,
+    unanswered: Mutex<BTreeMap<RequestId, Unanswered>>,
     is_revocation_audited: AtomicBool,
 }
 
@@ -495,10 +496,13 @@ impl Caller {
     }
 
     /// The records of administration that wait for the reply to a pipeline's request.
-    pub(crate) fn unanswered(&self) -> parking_lot::MutexGuard<'_, BTreeMap<RequestId, Administration>> {
+    pub(crate) fn unanswered(&self) -> parking_lot::MutexGuard<'_, BTreeMap<RequestId, Unanswered>> {
         self.0.unanswered.lock()
     }
 }
+
+/// The audit record of a pipeline's request, and what follows its success.
+pub(crate) type Unanswered = (Administration, Option<FollowUp>);
 
 /// The audit record of an administrative action. It is written on drop, so a client cannot avoid it by disconnecting.
 pub(crate) struct Administration {

@@ -18,7 +18,8 @@ use crate::registry::author::Author;
 use crate::request_error::RequestError;
 
 impl RequestSession {
-    /// Sets a user's password, or removes it. That ends the logins that used the old one.
+    /// Sets a user's password, or removes it. That ends the logins that used the old one, and revokes the tokens from
+    /// `restante login`, except the caller's own.
     ///
     /// It takes an administrator, or the user itself if it logged in with its password.
     pub async fn set_password(
@@ -39,22 +40,22 @@ impl RequestSession {
         // The hash may have waited for its turn, during which the caller may have been revoked.
         let session = self.with_new_deadline();
         session.authorize(Request::SetPassword(user)).await?;
-        session
-            .change_access(self.author(), request_id, AccessChange::SetPasswordHash { user: user.clone(), hash })
-            .await
+        let user = user.clone();
+        // The change may close the caller's connection and so drop this future, which must not spare the tokens.
+        let change = runtime::spawn(async move {
+            let change = AccessChange::SetPasswordHash { user: user.clone(), hash };
+            session.change_access(session.author(), request_id, change).await?;
+            session.end_logins(&user).await
+        });
+        change.await.unwrap_or(Err(RequestError::Unknown))
     }
 
-    /// Runs `change`, which changes the password of `user`. Then revokes the tokens that `restante login` has made for that user,
-    /// except the caller's own. The change authorizes that, although it may have ended the caller's login.
+    /// Revokes the tokens that `restante login` has made for `user`, except the caller's own. A change of that user's password
+    /// authorizes it, although the change may have ended the caller's login.
     ///
     /// # Errors
-    /// Those of `change`, or [`RequestError::Unknown`] if the password has changed and some tokens may remain.
-    pub async fn end_logins_after(
-        &self,
-        user: &Name,
-        change: impl Future<Output = Result<(), RequestError>>,
-    ) -> Result<(), RequestError> {
-        change.await?;
+    /// [`RequestError::Unknown`] if some tokens may remain.
+    pub(super) async fn end_logins(&self, user: &Name) -> Result<(), RequestError> {
         let own = self.caller.login().map(|login| login.proof);
         let tokens = self.node.replica.store.state_machine.lock().login_tokens(self.namespace(), user);
         for token in tokens.into_iter().filter(|token| own != Some(Proof::Token(*token))) {

@@ -6,4 +6,5 @@ mod access_tests;
 pub(crate) mod caller;
 pub(crate) mod checker;
 pub(crate) mod credentials;
+pub(crate) mod follow_up;
 mod late_namespace;

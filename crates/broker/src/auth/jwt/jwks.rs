@@ -1,4 +1,4 @@
-//! Fetches and caches the JSON Web Key Set of an identity provider.
+//! Fetches and caches the JSON Web Key Set of an identity provider, in memory and in the data directory.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -13,7 +13,9 @@ use jsonwebtoken::Header;
 use parking_lot::Mutex;
 use restante_proto::ErrorCode;
 use restante_runtime as runtime;
-use restante_runtime::{Instant, Network};
+use restante_runtime::{Disk, Instant, Network};
+use restante_storage::ProviderKeys;
+use sha2::{Digest as _, Sha256};
 
 use super::invalid;
 use crate::config::jwt::JwksUrl;
@@ -36,6 +38,7 @@ const KEY_SET_BYTES_MAX: usize = 256 << 10;
 pub(super) struct JwksCache {
     url: JwksUrl,
     network: Arc<dyn Network>,
+    disk: Arc<dyn Disk>,
     /// When the last fetch started. It stays locked during a fetch.
     started_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
     fetched: Mutex<Fetched>,
@@ -43,15 +46,17 @@ pub(super) struct JwksCache {
 
 #[derive(Default, Clone)]
 struct Fetched {
-    /// The last keys, and when they arrived.
+    /// The last keys, and until when they may be used.
     keys: Option<(JwtKeySet, Instant)>,
+    /// When the keys were last written to the data directory.
+    saved_at: Option<Instant>,
     /// When the last fetch ended, and whether it succeeded.
     outcome: Option<(Instant, bool)>,
 }
 
 impl Fetched {
     fn usable_keys(&self) -> Option<&JwtKeySet> {
-        self.keys.as_ref().filter(|(_, at)| runtime::now() < *at + KEYS_AGE_MAX).map(|(keys, _)| keys)
+        self.keys.as_ref().filter(|(_, until)| runtime::now() < *until).map(|(keys, _)| keys)
     }
 
     fn has_key_for(&self, header: &Header) -> bool {
@@ -60,8 +65,8 @@ impl Fetched {
 }
 
 impl JwksCache {
-    pub fn new(url: JwksUrl, network: Arc<dyn Network>) -> Self {
-        Self { url, network, started_at: Arc::default(), fetched: Mutex::default() }
+    pub fn new(url: JwksUrl, network: Arc<dyn Network>, disk: Arc<dyn Disk>) -> Self {
+        Self { url, network, disk, started_at: Arc::default(), fetched: Mutex::default() }
     }
 
     /// The keys to verify a token with. If none of them fits its header, they were fetched after the call.
@@ -92,17 +97,44 @@ impl JwksCache {
         }
         let cache = self.clone();
         let fetch = runtime::spawn(async move {
-            if let Some(last) = *started_at {
-                runtime::sleep_until(last + FETCH_INTERVAL_MIN).await;
+            match *started_at {
+                Some(last) => runtime::sleep_until(last + FETCH_INTERVAL_MIN).await,
+                None => cache.load().await,
             }
             *started_at = Some(runtime::now());
             let result = runtime::timeout(FETCH_TIMEOUT, cache.fetch()).await;
-            cache.store(result.unwrap_or_else(|elapsed| Err(elapsed.into())));
+            if let Some(json) = cache.store(result.unwrap_or_else(|elapsed| Err(elapsed.into()))) {
+                cache.save(json).await;
+            }
         });
         let _ = fetch.await;
     }
 
-    fn store(&self, result: Result<JwtKeySet, Box<dyn Error + Send + Sync>>) {
+    fn url_hash(&self) -> [u8; 32] {
+        Sha256::digest(self.url.0.to_string()).into()
+    }
+
+    /// Takes the keys that an earlier process has fetched from the same URL, for the rest of their lifetime.
+    async fn load(&self) {
+        let disk = self.disk.clone();
+        let saved = runtime::blocking(move || ProviderKeys::read(&*disk)).await;
+        self.fetched.lock().keys = saved.filter(|saved| saved.url_hash == self.url_hash()).and_then(|saved| {
+            let age = Duration::from_millis(runtime::unix_millis().abs_diff(saved.fetched_unix_ms));
+            Some((JwtKeySet::from_jwks(&saved.json).ok()?, runtime::now() + KEYS_AGE_MAX.checked_sub(age)?))
+        });
+    }
+
+    async fn save(&self, json: Bytes) {
+        let keys =
+            ProviderKeys { url_hash: self.url_hash(), fetched_unix_ms: runtime::unix_millis(), json: json.into() };
+        let disk = self.disk.clone();
+        if let Err(error) = runtime::blocking(move || keys.write(&*disk)).await {
+            tracing::warn!(%error, "cannot save the keys of the identity provider; after a restart, JWTs need the provider to be up");
+        }
+    }
+
+    /// Records the result of a fetch. Returns the key set's text if the saved one is outdated.
+    fn store(&self, result: Result<(JwtKeySet, Bytes), Box<dyn Error + Send + Sync>>) -> Option<Bytes> {
         let mut fetched = self.fetched.lock();
         let now = runtime::now();
         let had_failed = fetched.outcome.replace((now, result.is_ok())).is_some_and(|(_, succeeded)| !succeeded);
@@ -110,20 +142,27 @@ impl JwksCache {
         let address = self.url.address();
         let path = self.url.0.path();
         match result {
-            Ok(keys) => {
-                if had_failed || fetched.keys.as_ref().is_none_or(|(known, _)| *known != keys) {
+            Ok((keys, json)) => {
+                let has_changed = fetched.keys.as_ref().is_none_or(|(known, _)| *known != keys);
+                if had_failed || has_changed {
                     tracing::info!(address, path, ?keys, "fetched the keys of the identity provider");
                 }
-                fetched.keys = Some((keys, now));
+                fetched.keys = Some((keys, now + KEYS_AGE_MAX));
+                // Anyone can cause a fetch, which must not cost a write each time.
+                if has_changed || fetched.saved_at.is_none_or(|at| now >= at + REFRESH_INTERVAL) {
+                    fetched.saved_at = Some(now);
+                    return Some(json);
+                }
             }
             Err(_) if had_failed => {}
             Err(error) => {
                 tracing::warn!(address, path, %error, "cannot fetch the keys of the identity provider; check --jwt-jwks-url");
             }
         }
+        None
     }
 
-    async fn fetch(&self) -> Result<JwtKeySet, Box<dyn Error + Send + Sync>> {
+    async fn fetch(&self) -> Result<(JwtKeySet, Bytes), Box<dyn Error + Send + Sync>> {
         let url = &self.url.0;
         let connection = self.network.connect(&self.url.address()).await?;
         let stream = TokioIo::new(tokio::io::join(connection.reader, connection.writer));
@@ -138,7 +177,7 @@ impl JwksCache {
         if response.status() != StatusCode::OK {
             return Err(format!("the provider answered {}; redirects are not followed", response.status()).into());
         }
-        let body = Limited::new(response.into_body(), KEY_SET_BYTES_MAX).collect().await?;
-        Ok(JwtKeySet::from_jwks(&body.to_bytes())?)
+        let body = Limited::new(response.into_body(), KEY_SET_BYTES_MAX).collect().await?.to_bytes();
+        Ok((JwtKeySet::from_jwks(&body)?, body))
     }
 }

@@ -177,10 +177,11 @@ pub(super) struct JwtVerifier {
 }
 
 impl JwtVerifier {
-    pub fn new(settings: JwtSettings) -> Self {
+    /// `disk` is the data directory, which keeps the keys of an identity provider across restarts.
+    pub fn new(settings: JwtSettings, disk: Arc<dyn runtime::Disk>) -> Self {
         let keys = match settings.keys.clone() {
             JwtKeys::Fixed(keys) => KeySource::Fixed(keys),
-            JwtKeys::Jwks { url, network } => KeySource::Jwks(Arc::new(JwksCache::new(url, network))),
+            JwtKeys::Jwks { url, network } => KeySource::Jwks(Arc::new(JwksCache::new(url, network, disk))),
         };
         Self {
             settings: Arc::new(settings),

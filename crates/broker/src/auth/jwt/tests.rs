@@ -7,7 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::future::join_all;
 use restante_proto::ErrorCode;
-use restante_runtime::{BoxFuture, Connection, Listener, Network};
+use restante_runtime::{BoxFuture, Connection, Disk, Listener, Network};
+use restante_storage::ProviderKeys;
+use restante_storage::testing::{FaultDisk, TestRuntime};
 use ring::hmac;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -227,7 +229,18 @@ impl Network for Provider {
 
 fn provider(names: &[&str]) -> (Arc<Provider>, Arc<JwksCache>) {
     let provider = Arc::new(Provider { body: Mutex::new(Some(jwks(names))), ..Provider::default() });
-    (provider.clone(), Arc::new(JwksCache::new(format!("{ISSUER}/keys").parse().unwrap(), provider)))
+    (provider.clone(), new_cache("/keys", &provider, &data_directory()))
+}
+
+fn data_directory() -> Arc<dyn Disk> {
+    TestRuntime::install(0);
+    let disk = FaultDisk::new();
+    disk.create_directory("checkpoint").unwrap();
+    Arc::new(disk)
+}
+
+fn new_cache(path: &str, provider: &Arc<Provider>, disk: &Arc<dyn Disk>) -> Arc<JwksCache> {
+    Arc::new(JwksCache::new(format!("{ISSUER}{path}").parse().unwrap(), provider.clone(), disk.clone()))
 }
 
 /// Whether the cache has a key for the example token, or `None` if it cannot tell.
@@ -281,10 +294,30 @@ async fn known_keys_outlast_a_failing_provider_for_a_day() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn last_keys_of_the_same_url_outlast_a_restart_until_they_are_too_old() {
+    let (provider, _) = provider(&["ES256", "EdDSA"]);
+    let disk = data_directory();
+    let restart = |path| new_cache(path, &provider, &disk);
+    assert_eq!(knows(&restart("/keys"), "EdDSA").await, Some(true));
+    *provider.body.lock() = Some(jwks(&["ES256"]));
+    assert_eq!(knows(&restart("/keys"), "EdDSA").await, Some(false), "the provider's answer beats the saved keys");
+
+    *provider.body.lock() = None;
+    assert_eq!(knows(&restart("/keys"), "ES256").await, Some(true));
+    assert_eq!(knows(&restart("/keys"), "EdDSA").await, None);
+    assert_eq!(knows(&restart("/other"), "ES256").await, None);
+
+    let mut saved = ProviderKeys::read(&*disk).unwrap();
+    saved.fetched_unix_ms = runtime::unix_millis() - KEYS_AGE_MAX.as_millis() as u64 - 1;
+    saved.write(&*disk).unwrap();
+    assert_eq!(knows(&restart("/keys"), "ES256").await, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn verified_token_is_checked_again_when_the_keys_change() {
     let (provider, _) = provider(&["EdDSA"]);
     let keys = JwtKeys::Jwks { url: format!("{ISSUER}/keys").parse().unwrap(), network: provider.clone() };
-    let verifier = JwtVerifier::new(JwtSettings { keys, ..settings() });
+    let verifier = JwtVerifier::new(JwtSettings { keys, ..settings() }, data_directory());
     let source = Source::of("h:1");
     let first = verifier.claims(&token("EdDSA"), source).await.unwrap();
     assert!(Arc::ptr_eq(&first, &verifier.claims(&token("EdDSA"), source).await.unwrap()));

@@ -145,6 +145,7 @@ fn drain_and_upgrade_are_routine() {
     let survey = survey([a, b, c]);
     let headline = "all 3 servers are up; a is drained; the servers run different versions";
     assert_eq!(verdict(&survey.assemble()), (Health::Healthy, headline, vec!["drained", "mixed_versions"]));
+    assert!(survey.assemble().problems[1].action.contains("from then on you cannot roll back"));
 }
 
 #[test]

@@ -231,7 +231,9 @@ fn mixed_versions(view: &ClusterView) -> Option<Problem> {
     };
     (versions.len() > 1).then(|| {
         let list = versions.iter().map(describe).collect::<Vec<_>>().join("; ");
-        let action = "Finish the rolling upgrade, or roll it back. A server with --max-feature-level shows that level.";
+        let action = "Finish the rolling upgrade, or roll it back. The feature level rises as soon as all servers support a higher \
+                      one, and from then on you cannot roll back. To prevent that, give the upgraded servers --max-feature-level \
+                      with the cluster's present level. Such a server shows that level.";
         problem(Info, "mixed_versions", None, format!("the servers run different versions: {list}"), action)
     })
 }

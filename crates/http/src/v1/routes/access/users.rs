@@ -136,8 +136,7 @@ pub(super) async fn set_password(
     UserPath(user): UserPath,
     Json(body, _permit): Json<PasswordRequest>,
 ) -> Result<Reply, Problem> {
-    let session = caller.connect()?;
-    session.end_logins_after(&user, session.set_password(new_request_id(), &user, Some(body.password()?))).await?;
+    caller.connect()?.set_password(new_request_id(), &user, Some(body.password()?)).await?;
     Ok(Reply::no_content())
 }
 
@@ -157,9 +156,7 @@ pub(super) async fn import_password(
     UserPath(user): UserPath,
     Json(body, _permit): Json<PasswordHashRequest>,
 ) -> Result<Reply, Problem> {
-    let session = caller.connect()?;
-    let import = AccessChange::ImportPassword { user: user.clone(), hash: body.password_hash };
-    session.end_logins_after(&user, change(&session, import)).await?;
+    change(&caller.connect()?, AccessChange::ImportPassword { user, hash: body.password_hash }).await?;
     Ok(Reply::no_content())
 }
 
@@ -178,7 +175,6 @@ pub(super) async fn remove_password(
     Extension(caller): Extension<Caller>,
     UserPath(user): UserPath,
 ) -> Result<Reply, Problem> {
-    let session = caller.connect()?;
-    session.end_logins_after(&user, session.set_password(new_request_id(), &user, None)).await?;
+    caller.connect()?.set_password(new_request_id(), &user, None).await?;
     Ok(Reply::no_content())
 }
