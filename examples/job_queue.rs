@@ -1,4 +1,4 @@
-//! The code of `docs/how-to/run-a-job-queue.md`: sends jobs, processes them, reads a result, and redrives one that failed.
+//! The code of `docs/how-to/use-rust.md`: sends jobs, processes them, reads a result, and redrives one that failed.
 //!
 //! Start a cluster, then run `cargo run --example job_queue`. `RESTANTE_SERVERS` names the servers.
 

@@ -1,4 +1,4 @@
-//! The code of `docs/how-to/replay-events.md`: retains a topic, replays it, and reads it through a cursor.
+//! The code of `docs/how-to/use-rust.md`: retains a topic, replays it, and reads it through a cursor.
 //!
 //! Start a cluster, then run `cargo run --example replay_events`. `RESTANTE_SERVERS` names the servers.
 

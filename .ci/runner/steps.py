@@ -46,6 +46,7 @@ def all_steps() -> list[Step]:
         Step("client-dependencies", FIRST, CLIENT_DEPENDENCIES),
         # Advisories need the RustSec database from the network, so `.ci/nightly` checks them.
         Step("licenses", FIRST, ".ci/deny licenses bans sources"),
+        Step("docs", FIRST, ".ci/docs"),
         Step("dev-build", FIRST, "cargo test --no-run"),
         Step("shared-build", FIRST, SHARED_BUILD, needs=("dev-build",)),
         Step("cargo-test", FIRST, "cargo test", needs=("dev-build",)),

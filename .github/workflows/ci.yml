@@ -46,6 +46,19 @@ jobs:
       - run: cargo test --locked --no-fail-fast
       - run: cargo run --locked -- demo
 
+  docs:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/docs
+        env:
+          SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.sha }}
+      - uses: actions/upload-artifact@v4
+        with:
+          name: docs-site
+          path: target/site
+
   deny:
     runs-on: ubuntu-latest
     steps:

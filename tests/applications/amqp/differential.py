@@ -4,7 +4,7 @@
 
 It compares replies, deliveries with their properties, returns, confirms, close codes and the counts of every queue. Texts and
 times are not compared. It draws nothing whose outcome is a race: a queue has one active consumer, and only one queue dead-letters
-by itself. Nor does it draw the differences that docs/how-to/move-from-rabbitmq.md lists.
+by itself. Nor does it draw the differences that docs/reference/rabbitmq.md lists.
 
 The consumers of a channel race for its delivery tags. So a step names a delivery by a number that is the same in both brokers.
 """

@@ -1,4 +1,4 @@
-"""The known differences between Mosquitto and Restante. docs/how-to/move-from-mosquitto.md gives the reason for each."""
+"""The known differences between Mosquitto and Restante. docs/reference/mosquitto.md gives the reason for each."""
 
 import re
 from typing import Callable, NamedTuple

@@ -24,7 +24,7 @@ from harness import REPOSITORY, free_port, is_listening, release_port, wait_unti
 from scripts import MEMBERS, Connect, Disconnect, Drop, Generator, Publish, Subscribe, Unsubscribe, Withhold, after, is_possible
 from wire import TIMEOUT_SECONDS, Connection, Message, Reply
 
-GUIDE = REPOSITORY / "docs/how-to/move-from-mosquitto.md"
+GUIDE = REPOSITORY / "docs/reference/mosquitto.md"
 GROUPS = {member.split("-")[0] for member in MEMBERS}
 
 # The limits are out of the way, and every version sends one copy per subscription, as 2.1 does by default.

@@ -170,17 +170,17 @@ fn chat_example_survives_the_death_of_its_server_and_runs_again() {
 }
 
 #[test]
-fn guides_quote_the_examples() {
+fn guide_quotes_the_examples() {
     let read = |path: &str| std::fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR"))).expect(path);
     let unindented = |code: &str| code.trim().lines().map(str::trim).collect::<Vec<_>>().join("\n");
     let examples =
         ["job_queue", "pipeline", "replay_events"].map(|name| unindented(&read(&format!("examples/{name}.rs"))));
-    for guide in ["run-a-job-queue", "replay-events"] {
-        let text = read(&format!("docs/how-to/{guide}.md"));
-        let blocks: Vec<&str> = text.split("```rust\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
-        assert!(!blocks.is_empty(), "{guide} has no code");
-        for block in blocks {
-            assert!(examples.iter().any(|example| example.contains(&unindented(block))), "{guide} misquotes:\n{block}");
-        }
+    let guide = read("docs/how-to/use-rust.md");
+    // No example has the code of the last section, which needs a secured cluster.
+    let (quoting, _) = guide.split_once("## Connect securely").expect("the last section");
+    let blocks: Vec<&str> = quoting.split("```rust\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
+    assert!(!blocks.is_empty(), "the guide has no code");
+    for block in blocks {
+        assert!(examples.iter().any(|example| example.contains(&unindented(block))), "the guide misquotes:\n{block}");
     }
 }
