@@ -33,6 +33,10 @@ const CHECKPOINTED: &[&[&str]] = &[
     &["queue", "create", "reports", "--keep-results", "1h"],
     &["queue", "send", "reports", "daily", "--task", "render", "--unique", "day"],
     &["role", "create", "sensor", "publish topic:home.>", "deny publish topic:home.locks"],
+    &["policy", "set", "cap", "^invoices$", "max-length-bytes=123456"],
+    &["queue", "pause", "reports", "--task", "archive"],
+    &["bridge", "create", "up", "--from", "topic:sensors.>", "--to", "cloud"],
+    &["publish", "sensors.door", "open"],
 ];
 
 /// CLI commands that run just before the server is killed, so that recovery replays them from the WAL.
@@ -43,6 +47,7 @@ const LOGGED: &[&[&str]] = &[
     &["binding", "add", "shop", "--queue", "invoices", "--key", "refund.#"],
     &["exchange", "publish", "shop", "lamps", "--routing-key", "refund.eu.late"],
     &["queue", "send", "reports", "weekly", "--task", "render", "--unique", "week"],
+    &["publish", "sensors.door", "closed"],
 ];
 
 /// Commands, with what each must print.
@@ -69,6 +74,13 @@ const EXPECTED_SINCE_0_3: &[(&[&str], &[&str])] = &[
     (&["role", "show", "sensor"], &["deny publish topic:home.locks"]),
 ];
 
+/// The same for what the data of 0.3.0 does not have.
+const EXPECTED_SINCE_0_4: &[(&[&str], &[&str])] = &[
+    (&["policy", "list"], &["cap", "123456"]),
+    (&["queue", "show", "reports"], &["task archive"]),
+    (&["bridge", "show", "up"], &["topic:sensors.>", "2 messages"]),
+];
+
 fn backlog() -> Vec<String> {
     (0..BACKLOG).map(|number| format!("{number:05}{}", "x".repeat(2000))).collect()
 }
@@ -77,11 +89,12 @@ fn path_in(cluster: &Cluster, name: &str) -> String {
     cluster.directory().join(name).display().to_string()
 }
 
-/// Prepares one server with the object store beside its data directory.
+/// Prepares one server with the object store beside its data directory. Its remote cannot be reached, so a bridge keeps its messages.
 fn prepare() -> Cluster {
     let cluster = Cluster::prepare(1);
     let store = path_in(&cluster, "store");
-    cluster.with_arguments(&["--object-store", &store, "--local-topic-bytes", "1"])
+    let remote = "name=cloud,url=restante://127.0.0.1:1";
+    cluster.with_arguments(&["--object-store", &store, "--local-topic-bytes", "1", "--remote", remote])
 }
 
 fn start(cluster: &mut Cluster) {
@@ -167,8 +180,12 @@ fn data_of_every_release_is_readable() {
                 cluster.wait_until("it is paused", |status| support::problems(status).contains("are paused"));
                 cluster.run(&["resume"]).ok();
             }
-            let added = if release.ends_with("0.2.0") { &[] } else { EXPECTED_SINCE_0_3 };
-            for (command, texts) in EXPECTED.iter().chain(added) {
+            let expected: &[_] = match release.file_name().and_then(|name| name.to_str()) {
+                Some("0.2.0") => &[EXPECTED],
+                Some("0.3.0") => &[EXPECTED, EXPECTED_SINCE_0_3],
+                _ => &[EXPECTED, EXPECTED_SINCE_0_3, EXPECTED_SINCE_0_4],
+            };
+            for (command, texts) in expected.concat() {
                 let printed = cluster.run(command).ok();
                 assert!(texts.iter().all(|text| printed.contains(text)), "{command:?} printed {printed}");
             }
