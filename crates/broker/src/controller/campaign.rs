@@ -12,7 +12,7 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use restante_proto::ReplicaId;
-use restante_proto::monitoring::health::Impairment::NoLeader;
+use restante_proto::monitoring::health::Impairment::{Learner, NoLeader};
 use restante_proto::monitoring::health::{Impairments, PeerStatus, Suspicion};
 
 use super::Step;
@@ -70,7 +70,8 @@ impl Campaign {
         // An election waits for votes to be synced, so time spent on the local disk does not count against it.
         let is_syncing_vote = !self.vote.committed && view.is_writing;
         // An unfit server would do no better than a leader that is alive, and an election on slow disks takes long.
-        let is_fit = Duty::Lead.is_possible(verdict.impairments()) && !step.is_quorum_slow();
+        // A server whose demotion is uncommitted is fit enough, because no other may have the entries to win.
+        let is_fit = Duty::Lead.is_possible(&(verdict.impairments() - &[Learner].into())) && !step.is_quorum_slow();
         if is_syncing_vote || (!is_fit && is_leader_heard(step, verdict)) {
             self.wait = self.wait.max(RETRY_MIN);
             return None;

@@ -301,10 +301,16 @@ impl Controller {
         let raft = &step.view.raft;
         let is_behind = has_leader && !self.term.commits.is_caught_up(raft.applied, None, step);
         let has_quorum = step.reaches_quorum();
+        let has_poor_links = has_quorum && step.has_poor_links();
+        // A leader whose own links are at fault is about to be replaced, and clients are best off where they are.
+        let is_cut_off_from = |leader| {
+            let leader = step.peer(leader);
+            leader.reach == Reach::Small && (has_poor_links || !leader.has(PoorLinks))
+        };
         let timed = [
             (Deposed, !raft.leads && !self.penalty.left.is_zero()),
-            (PoorLinkToLeader, view.followed().is_some_and(|leader| step.peer(leader).reach == Reach::Small)),
-            (PoorLinks, has_quorum && step.has_poor_links()),
+            (PoorLinkToLeader, view.followed().is_some_and(is_cut_off_from)),
+            (PoorLinks, has_poor_links),
             (DiskSlow, step.is_disk_slow),
             (NoQuorum, !has_quorum),
             (Behind, is_behind),
