@@ -222,6 +222,11 @@ impl Client {
         self.server.clone()
     }
 
+    /// Why the client is disconnected, as the address and the error of its last attempt. `None` while it is connected.
+    pub fn disconnect_cause(&self) -> Option<String> {
+        self.handle.0.with_lazy_time(|state, _| state.session.disconnect_cause().map(str::to_owned))
+    }
+
     /// Closes the client with all its producers and consumers.
     ///
     /// Waits up to [`ClientSettings::close_timeout`] for outstanding publish acks, flushes acks and detaches consumers.

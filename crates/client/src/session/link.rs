@@ -49,6 +49,8 @@ pub(super) struct ServerLink {
     handshake_time: Duration,
     cluster: ClusterPin,
     heartbeat: Heartbeat,
+    /// How many of the next handshakes are padded to [`PADDED_HELLO_BYTES`].
+    padded_hellos: u32,
     last_sent: Duration,
     bandwidth: BandwidthEstimate,
     /// When a frame other than a ping or pong was last sent or received.
@@ -80,6 +82,10 @@ const EXTENSION_STEP: Duration = Duration::from_millis(500);
 const EXTENSION_MAX: Duration = Duration::from_secs(50);
 /// How many connect timeouts a server gets at most to accept a client that another has rejected.
 const ROUND_TIMEOUT_FACTOR_MAX: u32 = 10;
+/// The size of a `Hello` after a heartbeat timeout, which is more than an Ethernet packet holds. The path to the next server may
+/// lose large packets too, and a handshake times out sooner than a heartbeat. Each server gets at most one such attempt, because
+/// a path that carries only small requests is better than none.
+const PADDED_HELLO_BYTES: usize = 2 << 10;
 
 impl ServerLink {
     pub(super) fn new(settings: &ClientSettings) -> Self {
@@ -93,6 +99,7 @@ impl ServerLink {
             handshake_time: Duration::ZERO,
             cluster: ClusterPin::new(settings.cluster),
             heartbeat: Heartbeat::default(),
+            padded_hellos: 0,
             last_sent: Duration::ZERO,
             bandwidth: BandwidthEstimate::default(),
             last_activity: Duration::ZERO,
@@ -220,6 +227,11 @@ impl ServerLink {
 }
 
 impl ClientSession {
+    /// Why the last connection or attempt has ended, or `None` while the session is connected.
+    pub fn disconnect_cause(&self) -> Option<&str> {
+        (!self.link.is_up()).then_some(&self.link.cause)
+    }
+
     /// Returns a function that postpones a deadline which has passed at `now`, if `timeout` may be
     /// [extended](ClientSettings::extends_default_timeout). The result is when to check the deadline again.
     pub fn extender(&self, now: Duration, timeout: Duration) -> impl Fn(Duration) -> Duration + Copy + use<> {
@@ -261,7 +273,14 @@ impl ClientSession {
             credentials: self.link.login.present(),
             namespace: self.settings.namespace.clone(),
         };
-        frame::put(&mut self.control, REQUEST_KIND, &hello, &[]);
+        let mut padding = Vec::new();
+        if self.link.padded_hellos > 0 {
+            self.link.padded_hellos -= 1;
+            let mut unpadded = BytesMut::new();
+            frame::put_postcard(&mut unpadded, &hello);
+            padding.resize(PADDED_HELLO_BYTES.saturating_sub(unpadded.len()), 0);
+        }
+        frame::put(&mut self.control, REQUEST_KIND, &hello, &padding);
     }
 
     fn connect_timeout(&self) -> Duration {
@@ -491,6 +510,7 @@ impl ClientSession {
         let server = ServerAddress { name: server, address };
         self.outputs.push_back(Output::Attached(Some(server.clone())));
         self.link.phase = Phase::Up { since: now, server };
+        self.link.padded_hellos = 0;
         self.link.last_sent = now;
         self.link.last_activity = now;
         self.link.heartbeat = Heartbeat::new(now, self.link.handshake_time);
@@ -514,10 +534,12 @@ impl ClientSession {
         if !may_succeed && !servers.is_outside_cluster() {
             return self.fail_permanently(now, cause, |address| Error::WrongCluster { address, actual, expected });
         }
-        if cluster.id() == Some(actual) {
-            tracing::warn!(gone = %expected, restored = %actual, "continuing with a cluster that was restored from a backup");
-        }
+        let has_moved = cluster.id() == Some(actual);
         self.drop_link(now, cause);
+        if has_moved {
+            tracing::warn!(gone = %expected, restored = %actual, "continuing with a cluster that was restored from a backup");
+            self.on_restore(now);
+        }
     }
 
     /// Abandons a handshake in favour of the address that has just been selected.
@@ -592,6 +614,7 @@ impl ClientSession {
                 let interval = self.settings.heartbeat_timeout / INTERVALS;
                 if self.link.heartbeat.on_ping_due(now, interval, self.link.bandwidth.clear_at()) {
                     self.link.bandwidth.on_timeout(self.producers.pending);
+                    self.link.padded_hellos = self.link.servers.count();
                     let timeout = self.settings.heartbeat_timeout.max(self.link.heartbeat.timeout(interval));
                     return self.drop_link(now, format!("no response for {timeout:?}"));
                 }

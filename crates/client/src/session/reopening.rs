@@ -48,6 +48,15 @@ impl ClientSession {
         }
     }
 
+    /// Handles the move to a restored cluster, where no producer id is valid. A send with an old id would have an unknown
+    /// outcome as soon as it was retransmitted, which is likely while that cluster starts.
+    pub(super) fn on_restore(&mut self, now: Duration) {
+        let producers: Vec<_> = self.producers.all.iter().map(|(key, producer)| (key, producer.base)).collect();
+        for (key, base) in producers {
+            self.on_producer_closed(now, key, Sequence(base));
+        }
+    }
+
     pub(super) fn reopen(&mut self, key: usize) {
         let producer = &mut self.producers.all[key];
         producer.state = State::Opening;

@@ -36,7 +36,7 @@ pub const REPLY_KIND: u8 = 3;
 /// A request that the connected server handles itself instead of forwarding it to the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// The handshake. Must be the first frame.
+    /// The handshake. Must be the first frame. Zeros may follow it in that frame, and servers ignore them.
     Hello {
         /// The protocol versions that the client supports.
         versions: VersionRange,

@@ -230,6 +230,20 @@ fn silent_server_is_dropped_but_paused_client_pings_first() {
     assert!(paused.session.link.is_up());
 }
 
+#[test]
+fn handshakes_test_large_packets_for_one_round_after_a_heartbeat_timeout() {
+    let mut harness = Harness::up(settings());
+    failover_time(&mut harness, ms(100), |_| {}).unwrap();
+    let is_large = [(); 4].map(|()| {
+        harness.next_address();
+        harness.session.connected(harness.now);
+        let mut hello = BytesMut::new();
+        harness.session.transmit(harness.now, &mut hello);
+        hello.len() > 1500
+    });
+    assert_eq!(is_large, [true, true, true, false]);
+}
+
 /// Feeds the session one read every `pause` without answering its pings. Returns when it fails over, if it does so within
 /// a minute.
 fn failover_time(harness: &mut Harness, pause: Duration, mut read: impl FnMut(&mut Harness)) -> Option<Duration> {

@@ -243,6 +243,33 @@ fn closed_producer_reopens_only_if_no_outcome_is_unknown() {
 }
 
 #[test]
+fn producer_id_is_not_sent_to_a_restored_cluster() {
+    let mut harness = Harness::up(settings());
+    let producer = harness.producer(5);
+    harness.session.disconnected(harness.now, "gone");
+    let expected = ClusterId(7);
+    let actual = ClusterId(8);
+    harness.next_address();
+    harness.session.connected(harness.now);
+    while !harness.sent().contains(&Sent::Hello(Some(actual))) {
+        let error_code = ErrorCode::WrongCluster { actual, expected, restored_from: Some(Box::new(expected)) };
+        harness.reply(&Reply::Rejected { request_id: None, error_code });
+        harness.next_address();
+        harness.session.connected(harness.now);
+    }
+    harness.reply(&Reply::Welcome {
+        versions: CLIENT_VERSIONS,
+        cluster: Some(actual),
+        server: name("a"),
+        servers: Vec::new(),
+        related: Box::default(),
+    });
+    harness.send(producer, "1");
+    let sent = harness.commands();
+    assert!(matches!(sent[..], [Sent::Other { what: "OpenProducer", .. }]), "{sent:?}");
+}
+
+#[test]
 fn producer_does_not_reopen_under_another_registration() {
     let mut harness = Harness::up(settings());
     let producer = harness.producer(5);
