@@ -237,6 +237,16 @@ fn every_change_of_a_password_revokes_the_tokens_of_logins() {
     let login = log_in();
     admin.change(AccessChange::ImportPassword { user: name("alice"), hash: generate_password().1 });
     wait_until_revoked(login);
+
+    // The caller of this one does not wait for the answer.
+    admin.change(AccessChange::CreateUser { user: name("root"), roles: vec![name("admin")] });
+    admin.set_password("root", PASSWORD).expect("a password");
+    let login = admin.with_token(&admin.create_described_token("root", LOGIN_TOKEN_DESCRIPTION, None));
+    let mut open = admin.with_password("root", PASSWORD).connect().expect("a login");
+    let change = AccessChange::ImportPassword { user: name("root"), hash: generate_password().1 };
+    open.command(&Operation::Access(change).command(1), &[]);
+    open.half_close();
+    wait_until_revoked(login);
     assert_eq!(service.identity().user, Some(name("alice")));
 }
 

@@ -209,12 +209,11 @@ impl RequestSession {
             self.charge(|| count)?;
         }
         let record = describe_administration(command).map(|action| self.caller.begin_administration(action));
-        let follow_up = self.follow_up_of(command);
+        let follow_up = self.follow_up(command);
         let result = self.propose_authorized(self.author(), command).await;
         record.into_iter().for_each(|record| record.finish_with(&result));
-        if let Some(follow_up) = follow_up.filter(|_| result.is_ok()) {
-            // Boxed, because it would be part of the future of every operation.
-            Box::pin(self.follow_up(follow_up)).await?;
+        if let Some(follow_up) = follow_up.filter(|_| !matches!(result, Err(RequestError::Unknown))) {
+            follow_up.finish(result.is_ok()).await?;
         }
         result
     }
@@ -434,8 +433,7 @@ impl RequestSession {
         if let Some(action) = describe_administration(command)
             && let Some(request_id) = command.request_id()
         {
-            let follow_up = self.follow_up_of(command);
-            let begin = || (self.caller.begin_administration(action), follow_up);
+            let begin = || (self.caller.begin_administration(action), self.follow_up(command));
             self.caller.unanswered().entry(request_id).or_insert_with(begin);
         }
     }

@@ -342,9 +342,8 @@ impl Pipeline {
             };
             let Some((record, follow_up)) = unanswered.remove(request_id) else { continue };
             record.finish(outcome);
-            if let Some(follow_up) = follow_up.filter(|_| matches!(event.reply, Reply::Operated { .. })) {
-                let session = self.session.with_new_deadline();
-                drop(runtime::spawn(async move { session.follow_up(follow_up).await }));
+            if let Some(follow_up) = follow_up {
+                drop(follow_up.finish(matches!(event.reply, Reply::Operated { .. })));
             }
         }
     }

@@ -119,6 +119,14 @@ impl JwtKeySet {
         if keys.is_empty() { Err(JwtKeyError::NoUsableKey) } else { Ok(Self::new(keys, json)) }
     }
 
+    /// Like [`Self::from_jwks`], but the set may be empty, because a provider may withdraw its last key.
+    pub(crate) fn from_provider(json: &[u8]) -> Result<Self, JwtKeyError> {
+        match Self::from_jwks(json) {
+            Err(JwtKeyError::NoUsableKey) => Ok(Self::new(Vec::new(), json)),
+            result => result,
+        }
+    }
+
     /// Takes the secret for `HS256`, `HS384` and `HS512`, without a final line break.
     ///
     /// # Errors

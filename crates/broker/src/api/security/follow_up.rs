@@ -6,6 +6,8 @@ use restante_proto::monitoring::cluster::Severity;
 use restante_proto::request::command::Command;
 use restante_proto::request::operation::Operation;
 use restante_proto::security::access::AccessChange;
+use restante_runtime::{self as runtime, JoinHandle};
+use tokio::sync::oneshot;
 
 use crate::api::session::RequestSession;
 use crate::request_error::RequestError;
@@ -21,24 +23,54 @@ const REPORTED_KINDS: [Resource; 6] = [
 ];
 
 /// Work that is due once a command has succeeded.
-pub(crate) enum FollowUp {
+enum Work {
     /// Revokes the login tokens of a user whose password has changed.
     EndLogins(Name),
     /// Records this warning about the objects of a deleted user.
     ReportEnded(String),
 }
 
+/// A task that waits for the outcome of a command, and then does what must follow it.
+///
+/// Dropping this tells the task that the outcome is unknown, as when the caller disconnects. Tokens are then revoked all the same.
+pub(crate) struct FollowUp {
+    has_succeeded: oneshot::Sender<bool>,
+    task: JoinHandle<Result<(), RequestError>>,
+}
+
+impl FollowUp {
+    /// Reports the outcome of the command. The result resolves when the work is done, and need not be awaited.
+    ///
+    /// # Errors
+    /// [`RequestError::Unknown`] if some of the work may be left undone.
+    pub(crate) fn finish(self, has_succeeded: bool) -> impl Future<Output = Result<(), RequestError>> {
+        let _ = self.has_succeeded.send(has_succeeded);
+        async { self.task.await.unwrap_or(Err(RequestError::Unknown)) }
+    }
+}
+
 impl RequestSession {
-    /// What must follow the success of `command`. Call it before proposing the command, while a deleted user still has its objects.
-    pub(crate) fn follow_up_of(&self, command: &Command<'_>) -> Option<FollowUp> {
-        match command {
-            Command::Operate { operation: Operation::Access(change), .. } => match change {
-                AccessChange::ImportPassword { user, .. } => Some(FollowUp::EndLogins(user.clone())),
-                AccessChange::DeleteUser { user } => self.describe_ending(user).map(FollowUp::ReportEnded),
-                _ => None,
-            },
-            _ => None,
-        }
+    /// Starts what must follow `command`. Call it before proposing the command, while a deleted user still has its objects.
+    pub(crate) fn follow_up(&self, command: &Command<'_>) -> Option<FollowUp> {
+        let Command::Operate { operation: Operation::Access(change), .. } = command else { return None };
+        let work = match change {
+            AccessChange::ImportPassword { user, .. } => Work::EndLogins(user.clone()),
+            AccessChange::DeleteUser { user } => Work::ReportEnded(self.describe_ending(user)?),
+            _ => return None,
+        };
+        let (has_succeeded, outcome) = oneshot::channel();
+        let session = self.with_new_deadline();
+        let task = runtime::spawn(async move {
+            match (work, outcome.await) {
+                (Work::EndLogins(user), Ok(true) | Err(_)) => return session.end_logins(&user).await,
+                (Work::ReportEnded(message), Ok(true)) => {
+                    session.metrics().events.record(Severity::Warning, "user_objects_ended", None, message);
+                }
+                _ => {}
+            }
+            Ok(())
+        });
+        Some(FollowUp { has_succeeded, task })
     }
 
     fn describe_ending(&self, user: &Name) -> Option<String> {
@@ -56,19 +88,5 @@ impl RequestSession {
                 counts.join(", ")
             )
         })
-    }
-
-    /// Does the work that follows a command.
-    ///
-    /// # Errors
-    /// [`RequestError::Unknown`] if some of it may be left undone.
-    pub(crate) async fn follow_up(&self, follow_up: FollowUp) -> Result<(), RequestError> {
-        match follow_up {
-            FollowUp::EndLogins(user) => self.end_logins(&user).await,
-            FollowUp::ReportEnded(message) => {
-                self.metrics().events.record(Severity::Warning, "user_objects_ended", None, message);
-                Ok(())
-            }
-        }
     }
 }

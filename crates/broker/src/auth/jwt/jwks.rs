@@ -120,7 +120,7 @@ impl JwksCache {
         let saved = runtime::blocking(move || ProviderKeys::read(&*disk)).await;
         self.fetched.lock().keys = saved.filter(|saved| saved.url_hash == self.url_hash()).and_then(|saved| {
             let age = Duration::from_millis(runtime::unix_millis().abs_diff(saved.fetched_unix_ms));
-            Some((JwtKeySet::from_jwks(&saved.json).ok()?, runtime::now() + KEYS_AGE_MAX.checked_sub(age)?))
+            Some((JwtKeySet::from_provider(&saved.json).ok()?, runtime::now() + KEYS_AGE_MAX.checked_sub(age)?))
         });
     }
 
@@ -178,6 +178,6 @@ impl JwksCache {
             return Err(format!("the provider answered {}; redirects are not followed", response.status()).into());
         }
         let body = Limited::new(response.into_body(), KEY_SET_BYTES_MAX).collect().await?.to_bytes();
-        Ok((JwtKeySet::from_jwks(&body)?, body))
+        Ok((JwtKeySet::from_provider(&body)?, body))
     }
 }

@@ -264,6 +264,9 @@ async fn new_key_is_fetched_at_once_and_a_removed_one_ends_with_the_next_refresh
     assert_eq!(knows(&cache, "ES256").await, Some(true));
     runtime::sleep(REFRESH_INTERVAL).await;
     assert_eq!(knows(&cache, "ES256").await, Some(false));
+    *provider.body.lock() = Some(jwks(&[]));
+    runtime::sleep(REFRESH_INTERVAL).await;
+    assert_eq!(knows(&cache, "EdDSA").await, Some(false), "the provider has withdrawn its last key");
 }
 
 #[tokio::test(start_paused = true)]
