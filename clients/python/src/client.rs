@@ -261,6 +261,10 @@ impl Client {
         Ok(Data(self.0.with(|connection| connection.server())?))
     }
 
+    fn disconnect_cause(&self) -> PyResult<Option<String>> {
+        Ok(self.0.with(|connection| connection.disconnect_cause())?)
+    }
+
     /// Yields the server, in a tuple, whenever it changes. The stream ends with the client, and does not keep it open.
     fn server_changes(&self) -> PyResult<Stream> {
         let changes = |watch: Option<ServerWatch>| {

@@ -65,6 +65,14 @@ impl Connection {
         }
     }
 
+    /// Why a client that has connected before is disconnected now.
+    pub fn disconnect_cause(&self) -> Option<String> {
+        match &*self.state.lock() {
+            State::Connected(client) => client.disconnect_cause(),
+            _ => None,
+        }
+    }
+
     /// Resolves once the client has connected, or to `None` if it ends first. It neither connects nor keeps the client
     /// open.
     pub fn server_watch(&self) -> impl Future<Output = Option<ServerWatch>> + Send + use<> {

@@ -129,10 +129,15 @@ def test_backoff_above_the_default_maximum_is_reported(shop: Shop, caplog: pytes
     ways: list[Any] = [queue.create, queue.update, functools.partial(restante.Tasks(shop.client).queue, shop.name)]
     for configure in ways:
         caplog.clear()
+        queue.create()
+        queue.update(max_backoff=300)
         configure(backoff=300)
         configure(backoff=600)
         configure(backoff=600, max_backoff=600)
         assert caplog.text.count("set max_backoff too") == 1
+    queue.update(max_backoff=3600)
+    queue.update(backoff=900)
+    assert caplog.text.count("set max_backoff too") == 1
 
 
 @pytest.mark.parametrize(("option", "value"), [("application", ""), ("release", 7), ("complete", "no")])

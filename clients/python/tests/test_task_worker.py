@@ -229,6 +229,7 @@ def test_outage_fails_only_the_readiness_probe(mode: list[str]) -> None:
             eventually(lambda: probe(port) == [200, 503])
             cluster.start("a")
             eventually(lambda: probe(port) == [200, 200])
+            worker.await_error("the worker has no server")
 
 
 def write_application(cluster: Cluster, timeout: float) -> None:

@@ -63,11 +63,17 @@ def seconds(duration: Duration | None) -> float | None:
     return duration.total_seconds() if isinstance(duration, timedelta) else duration
 
 
-def warn_if_backoff_is_capped(queue: str, settings: Mapping[str, Any]) -> None:
+def sets_only_backoff(settings: Mapping[str, Any]) -> bool:
+    return settings.get("backoff") is not None and settings.get("max_backoff") is None
+
+
+def warn_if_backoff_is_capped(
+    queue: str, settings: Mapping[str, Any], maximum: float = MAX_BACKOFF_SECONDS_DEFAULT
+) -> None:
     """A queue's `max_backoff` shortens the first delay too, which surprises a caller who has not set it."""
-    if settings.get("max_backoff") is None and (seconds(settings.get("backoff")) or 0) > MAX_BACKOFF_SECONDS_DEFAULT:
+    if sets_only_backoff(settings) and (seconds(settings["backoff"]) or 0) > maximum:
         logging.getLogger("restante").warning(
-            "queue %s: the default max_backoff of 5 minutes shortens this backoff; set max_backoff too", queue
+            "queue %s: its max_backoff of %g s shortens this backoff; set max_backoff too", queue, maximum
         )
 
 

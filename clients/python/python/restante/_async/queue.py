@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import Unpack
 
 from .. import _arguments, _native
 from .._background import Connection
 from .._decode import decode
-from .._errors import invalid
+from .._errors import RestanteError, invalid
 from .._explanation import Explanation
 from .._jobs import JobAction, JobCount, JobDetails, JobFilter, JobPage, TaskStats
 from .._message import QueuedMessage
@@ -35,13 +36,20 @@ class Queue(Subscriber):
         """
         defaults = await self._tasks._async_enqueuer.defaults_if_missing(self.name) if self._tasks else None
         is_new = await self._call("create", {**(defaults or {}), **options})
-        _arguments.warn_if_backoff_is_capped(self.name, options)
+        await self._warn_if_backoff_is_capped(options)
         return bool(is_new)
 
     async def update(self, **options: Unpack[QueueOptions]) -> None:
         """Changes all of the given settings, or none. They apply to the stored messages too."""
         await self._call("update", options)
-        _arguments.warn_if_backoff_is_capped(self.name, options)
+        await self._warn_if_backoff_is_capped(options)
+
+    async def _warn_if_backoff_is_capped(self, options: QueueOptions) -> None:
+        if _arguments.sets_only_backoff(options):
+            # The change has succeeded, so a failure to read it back is not the caller's concern.
+            with suppress(RestanteError):
+                maximum = (await self.info()).settings.max_backoff
+                _arguments.warn_if_backoff_is_capped(self.name, options, maximum.total_seconds())
 
     async def pause(self) -> None:
         """Stops leasing messages. The queue still accepts them, and running leases continue."""

@@ -5,12 +5,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Unpack
 
 from .. import _arguments, _native
 from .._background import Connection
 from .._decode import decode
-from .._errors import invalid
+from .._errors import RestanteError, invalid
 from .._explanation import Explanation
 from .._jobs import JobAction, JobCount, JobDetails, JobFilter, JobPage, TaskStats
 from .._message import QueuedMessage
@@ -37,13 +38,20 @@ class Queue(Subscriber):
         """
         defaults = self._tasks._enqueuer.defaults_if_missing(self.name) if self._tasks else None
         is_new = self._call("create", {**(defaults or {}), **options})
-        _arguments.warn_if_backoff_is_capped(self.name, options)
+        self._warn_if_backoff_is_capped(options)
         return bool(is_new)
 
     def update(self, **options: Unpack[QueueOptions]) -> None:
         """Changes all of the given settings, or none. They apply to the stored messages too."""
         self._call("update", options)
-        _arguments.warn_if_backoff_is_capped(self.name, options)
+        self._warn_if_backoff_is_capped(options)
+
+    def _warn_if_backoff_is_capped(self, options: QueueOptions) -> None:
+        if _arguments.sets_only_backoff(options):
+            # The change has succeeded, so a failure to read it back is not the caller's concern.
+            with suppress(RestanteError):
+                maximum = (self.info()).settings.max_backoff
+                _arguments.warn_if_backoff_is_capped(self.name, options, maximum.total_seconds())
 
     def pause(self) -> None:
         """Stops leasing messages. The queue still accepts them, and running leases continue."""

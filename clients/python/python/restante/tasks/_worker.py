@@ -9,7 +9,7 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Coroutine
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from types import TracebackType
 from typing import Any, Literal
 
@@ -35,6 +35,8 @@ _LISTING_SHARE = 0.2
 _REPORT_SECONDS = 8.0
 # The pause before a step of the start is repeated.
 _RETRY_SECONDS = 1.0
+# The pause between two warnings that no server answers.
+_OUTAGE_WARNING_SECONDS = 10.0
 _NO_CONTEXT = contextvars.Context()
 
 
@@ -64,6 +66,7 @@ class Worker(WorkerState):
         self._drained = threading.Event()
         self._deadline = math.inf
         self._next_listing = 0.0
+        self._next_outage_warning = 0.0
         self._native: _native.Worker | None = None
         self._declarations = ExitStack()
         self._is_prepared = False
@@ -169,6 +172,7 @@ class Worker(WorkerState):
             tick: Called several times a second.
         """
         while not self.is_stopping:
+            self._warn_of_outage()
             self._watch(tick)
             self._drained.wait(TICK_SECONDS)
         tick()
@@ -186,6 +190,15 @@ class Worker(WorkerState):
     def linger(self) -> None:
         """Keeps the leases of the jobs that `wait` has left, until they have ended."""
         self._watch_until(lambda: False, lambda: time.sleep(TICK_SECONDS))
+
+    def _warn_of_outage(self) -> None:
+        if time.monotonic() < self._next_outage_warning or self.native.healthy():
+            return
+        # The application may have closed the client.
+        with suppress(RestanteError):
+            if cause := self.plan.tasks._connection.native.disconnect_cause():
+                log.warning("the worker has no server, and will keep trying: %s", cause)
+                self._next_outage_warning = time.monotonic() + _OUTAGE_WARNING_SECONDS
 
     def _has_only_hung_jobs(self) -> bool:
         return self.native.running() <= len(self.hung)
