@@ -85,7 +85,7 @@ test("an argument that a schema removes is reported once, unless it is renamed",
   const client = cluster.connect(t);
   const queue = "stripped";
   const old = new Tasks(client);
-  const input = z.object({ to: z.string() }).transform(({ to }) => ({ recipient: to }));
+  const input = z.object({ to: z.coerce.string() }).transform(({ to }) => ({ recipient: to }));
   old.task("mail", ({ recipient }) => recipient, { queue, input });
   await old.worker().start();
   const mail = new Tasks(client).declare<{ to: string; language: string }, string>("mail", { queue });

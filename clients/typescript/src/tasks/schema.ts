@@ -22,10 +22,12 @@ export function validate(task: string, schema: Schema, value: unknown): unknown 
   return result instanceof Promise ? result.then((it) => unwrap(task, it)) : unwrap(task, result);
 }
 
-/** Whether the schema accepts any value for `key`, and so does not use it, as opposed to renaming it. */
+/** Whether the schema's output does not depend on `key`. A schema that renames the key still uses it. */
 export async function ignoresKey(schema: Schema, given: object, key: string): Promise<boolean> {
+  const withValue = (value: unknown) => schema["~standard"].validate({ ...given, [key]: value });
   try {
-    return !(await schema["~standard"].validate({ ...given, [key]: Symbol(key) })).issues;
+    const [first, second] = [await withValue("probe"), await withValue(undefined)];
+    return !first.issues && JSON.stringify(first) === JSON.stringify(second);
   } catch {
     return false;
   }
