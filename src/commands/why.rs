@@ -7,12 +7,14 @@ use restante_client::Client;
 use restante_client::explanation::{Cause, Explanation, Wait};
 use restante_proto::Name;
 use restante_proto::bridge::END_PREFIX;
+use restante_proto::request::query::QueueInfo;
 
+use crate::commands::bridge;
 use crate::commands::job::JobId;
 use crate::commands::queue::suggest_if_queue;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
-use crate::common::output::{Output, counted, printable};
+use crate::common::output::{Output, counted, print_stderr, printable};
 
 /// Explain why the messages of a queue, or one job, wait, and show what helps.
 ///
@@ -70,12 +72,17 @@ impl Why {
         // The inbox of a bridge's end is its buffer.
         if let Some(name) = self.bridge.as_deref().or_else(|| self.inbox.as_ref()?.strip_prefix(END_PREFIX)) {
             let explanation = client.bridge(name).why().await.context(format_args!("cannot explain bridge {name}"))?;
-            return self.output.print(&explanation, |it| match it.waits.first() {
+            self.output.print(&explanation, |it| match it.waits.first() {
                 Some(wait) => {
                     chain_text(format!("bridge {name} has {}", counted(wait.messages, "unsent message")), wait)
                 }
                 None => format!("bridge {name} is running, and has no unsent messages"),
-            });
+            })?;
+            // Messages that are gone do not wait, but they may be what the user is looking for.
+            if let Ok(info) = client.bridge(name).info().await {
+                bridge::losses(&info).for_each(|loss| print_stderr(&format!("note: {loss}")));
+            }
+            return Ok(());
         }
         if let Some(name) = &self.inbox {
             let found = suggest_if_queue(client, name, &format!("why {name}"), client.why_inbox(name).await).await;
@@ -92,7 +99,13 @@ impl Why {
             _ => {
                 let found = client.queue(&subject).why().await;
                 let explanation = found.context(format_args!("cannot explain queue {}", printable(&subject)))?;
-                return self.output.print(&explanation, |it| log_text(&format!("queue {subject}"), it));
+                self.output.print(&explanation, |it| log_text(&format!("queue {subject}"), it))?;
+                if let Ok(QueueInfo { dead_letters: count @ 1.., dead_letter_queue, .. }) =
+                    client.queue(&subject).info().await
+                {
+                    print_stderr(&format!("note: {} in queue {dead_letter_queue}", counted(count, "dead letter")));
+                }
+                return Ok(());
             }
         };
         let job = id.resolve(client, None).await?;

@@ -76,6 +76,8 @@ impl Identity {
     /// Issues a certificate from this CA. `hosts` are the DNS names and IP addresses for which it is valid.
     pub fn issue(&self, kind: CaKind, name: &str, hosts: Vec<String>, lifetime: Duration) -> Result<Self, Failure> {
         let issuer = Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)?;
+        // OpenSSL applies name constraints to a common name that looks like a host's.
+        let name = if kind == CaKind::Server { &format!("server {name}") } else { name };
         let mut params = params(name, hosts, lifetime)?;
         // Servers compare this time with the deletion of an earlier user of the same name.
         let now = restante_runtime::unix_millis();

@@ -13,7 +13,7 @@ use restante_runtime as runtime;
 use serde_json::json;
 
 use self::definition::{DefinitionArgs, endpoints, is_same};
-pub use self::view::show;
+pub use self::view::{losses, show};
 use crate::common::confirm::{Confirm, Loss};
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};

@@ -177,17 +177,21 @@ fn gaps(info: &BridgeInfo) -> impl Iterator<Item = (u64, &'static str)> {
     all.into_iter().filter(|(count, _)| *count > 0)
 }
 
-fn notes(info: &BridgeInfo) -> impl Iterator<Item = String> {
+/// A line each for the gaps and the dead letters, if there are any.
+pub fn losses(info: &BridgeInfo) -> impl Iterator<Item = String> {
     let gaps = Vec::from_iter(gaps(info).map(|(count, name)| format!("{} {name}", grouped(count))));
     let has_dead_letters = info.dead_letters > 0 || remote_dead_letters(info) > 0;
-    let notes = [
-        (info.pause == Some(BridgePause::Restored)).then(|| state(info)),
-        waiting(info),
+    let lines = [
         (!gaps.is_empty()).then(|| format!("gaps: {}", gaps.join(", "))),
         has_dead_letters.then(|| format!("dead letters: {}", dead_letters(info))),
-        info.incidents.last().map(|(at, incident)| format!("last incident, at {at}: {incident}")),
     ];
-    notes.into_iter().flatten()
+    lines.into_iter().flatten()
+}
+
+fn notes(info: &BridgeInfo) -> impl Iterator<Item = String> {
+    let restored = (info.pause == Some(BridgePause::Restored)).then(|| state(info));
+    let incident = info.incidents.last().map(|(at, incident)| format!("last incident, at {at}: {incident}"));
+    restored.into_iter().chain(waiting(info)).chain(losses(info)).chain(incident)
 }
 
 /// Says why a bridge waits, if it does: `waiting (unreachable): …`.

@@ -108,7 +108,7 @@ impl RestoreReport {
         );
         text.push_str(
             "What the old cluster delivered after the backup is delivered again. It is marked as redelivered, except for wills,\n\
-             jobs that were waiting for others, and delayed jobs that were run early.\n",
+             occurrences of schedules, jobs that were waiting for others, and delayed jobs that were run early.\n",
         );
         if self.tiered_bytes > 0 {
             text.push_str(&format!(

@@ -221,9 +221,7 @@ impl fmt::Display for Permission {
 pub fn denial_advice(permission: &str, show: &str, grant: &str) -> String {
     let rest = permission.strip_prefix("publish ").or_else(|| permission.strip_prefix("subscribe "));
     if rest.is_some_and(|rest| !rest.starts_with("exchange:")) {
-        format!(
-            "if {show} shows a matching deny, an administrator must revoke that, and can otherwise add the permission with {grant}"
-        )
+        format!("an administrator can add it with {grant}, unless {show} shows a matching deny")
     } else {
         format!("an administrator can add it to one of the user's roles with {grant}")
     }
