@@ -350,7 +350,8 @@ impl Controller {
     }
 
     /// While a voter waits, any link between voters may be the cause. While a non-voter waits, only its own links to
-    /// the voters are probed, so that the cost of a slow server does not grow with the square of the cluster.
+    /// the voters are probed, so that the cost of a slow server does not grow with the square of the cluster. They
+    /// are also probed while the leader's links are poor, because its successor may be behind such a link.
     fn choose_probes(&mut self, step: &Step<'_>, verdict: &Verdict) -> Vec<ReplicaId> {
         let view = step.view;
         let waits = |id| {
@@ -358,10 +359,11 @@ impl Controller {
             status.is_some_and(|status| status.condition.is_waiting)
         };
         let is_voter_waiting = step.peers.keys().chain([&view.me]).any(|id| !view.is_non_voter(*id) && waits(*id));
+        let has_poor_leader = view.followed().is_some_and(|leader| step.peer(leader).has(PoorLinks));
         let is_suspect = |id| match (view.is_non_voter(view.me), view.is_non_voter(id)) {
             (false, false) => is_voter_waiting,
             (false, true) => waits(id),
-            (true, false) => waits(view.me),
+            (true, false) => waits(view.me) || has_poor_leader,
             (true, true) => false,
         };
         let links = self.links.iter_mut().filter(|(id, _)| verdict.reaches(**id));

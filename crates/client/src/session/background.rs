@@ -53,6 +53,11 @@ impl Background {
         self.attempts.iter_mut().filter(|attempt| attempt.id == id).for_each(|attempt| attempt.is_ready = true);
     }
 
+    /// Whether an attempt at `address` has made no progress since `time`.
+    pub(super) fn has_waited_since(&self, address: &str, time: Duration) -> bool {
+        self.attempts.iter().any(|attempt| attempt.address == address && attempt.since <= time && !attempt.is_ready)
+    }
+
     pub(super) fn remove(&mut self, id: AttemptId) {
         self.attempts.retain(|attempt| attempt.id != id);
     }

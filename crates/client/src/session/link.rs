@@ -82,8 +82,8 @@ const EXTENSION_STEP: Duration = Duration::from_millis(500);
 const EXTENSION_MAX: Duration = Duration::from_secs(50);
 /// How many connect timeouts a server gets at most to accept a client that another has rejected.
 const ROUND_TIMEOUT_FACTOR_MAX: u32 = 10;
-/// The size of a `Hello` after a heartbeat timeout, which is more than an Ethernet packet holds. The path to the next server may
-/// lose large packets too, and a handshake times out sooner than a heartbeat. Each server gets at most one such attempt, because
+/// The size of a `Hello` after a lost connection, which is more than an Ethernet packet holds. The path to the next server may
+/// lose large packets, and a handshake times out sooner than a heartbeat. Each server gets at most one such attempt, because
 /// a path that carries only small requests is better than none.
 const PADDED_HELLO_BYTES: usize = 2 << 10;
 
@@ -431,6 +431,7 @@ impl ClientSession {
                 self.link.servers.settled();
             }
             self.outputs.push_back(Output::Attached(None));
+            self.link.padded_hellos = self.link.servers.count();
         }
         let permanent_error = self.link.servers.conclude_attempt();
         self.link.servers.lost(now);
@@ -452,7 +453,7 @@ impl ClientSession {
         servers: &[ServerAddress],
         related: RelatedClusters,
     ) -> Result<(), &'static str> {
-        let Phase::Handshake { .. } = self.link.phase else { return Err("duplicate Welcome") };
+        let Phase::Handshake { since, .. } = self.link.phase else { return Err("duplicate Welcome") };
         let address = self.link.servers.address().to_owned();
         // The client's other addresses then lead to the real cluster.
         if let Some(other) = related.claimed_by.filter(|_| self.link.cluster.id().is_none())
@@ -474,6 +475,10 @@ impl ClientSession {
             // A server that is not in contact with a cluster sends no cluster id.
             (None, _) => self.link.cluster.on_leaderless_welcome(),
         }
+        // A preferred server that has had longer to answer than this one has been tried.
+        let mut preferred = servers.iter().filter(|it| Some(&it.name) == self.settings.preferred_server.as_ref());
+        let began = since.saturating_sub(self.link.connect_time);
+        self.link.preferred_chosen |= preferred.any(|it| self.link.background.has_waited_since(&it.address, began));
         self.outputs.extend(self.link.background.take_all().map(Output::Cancel));
         self.link.servers.learn(&server, if self.settings.discovers_servers { servers } else { &[] });
         self.link.login.on_welcome();
@@ -614,7 +619,6 @@ impl ClientSession {
                 let interval = self.settings.heartbeat_timeout / INTERVALS;
                 if self.link.heartbeat.on_ping_due(now, interval, self.link.bandwidth.clear_at()) {
                     self.link.bandwidth.on_timeout(self.producers.pending);
-                    self.link.padded_hellos = self.link.servers.count();
                     let timeout = self.settings.heartbeat_timeout.max(self.link.heartbeat.timeout(interval));
                     return self.drop_link(now, format!("no response for {timeout:?}"));
                 }

@@ -157,6 +157,15 @@ fn leaderless_preferred_server_is_retried_until_connect_timeout() {
 }
 
 #[test]
+fn silent_preferred_server_is_not_tried_twice() {
+    let mut harness = Harness::new(ClientSettings { preferred_server: Some(name("a")), ..settings() });
+    assert_eq!(harness.next_address(), "a:1");
+    harness.session.connected(harness.now);
+    assert_eq!(harness.connect(), "b:1");
+    assert!(harness.session.link.is_up());
+}
+
+#[test]
 fn stale_server_list_does_not_rule_out_preferred_server() {
     let mut settings = settings();
     settings.preferred_server = Some(name("d"));
@@ -231,9 +240,9 @@ fn silent_server_is_dropped_but_paused_client_pings_first() {
 }
 
 #[test]
-fn handshakes_test_large_packets_for_one_round_after_a_heartbeat_timeout() {
+fn handshakes_test_large_packets_for_one_round_after_a_lost_connection() {
     let mut harness = Harness::up(settings());
-    failover_time(&mut harness, ms(100), |_| {}).unwrap();
+    harness.session.disconnected(harness.now, "gone");
     let is_large = [(); 4].map(|()| {
         harness.next_address();
         harness.session.connected(harness.now);
