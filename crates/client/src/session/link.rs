@@ -289,7 +289,7 @@ impl ClientSession {
     }
 
     fn handshake_timeout(&self) -> Duration {
-        let usual = self.settings.connect_timeout * self.link.login.timeout_factor();
+        let usual = self.settings.connect_timeout * self.link.login.timeout_factor(self.link.servers.count());
         usual.max(self.round_timeout(self.link.handshake_time))
     }
 

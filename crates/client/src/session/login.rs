@@ -54,14 +54,15 @@ impl Login {
         if self.is_fetched { self.credentials.take() } else { self.credentials.clone() }
     }
 
-    /// The handshake's timeout, in connect timeouts. It grows, because each further login adds to the servers' work.
-    pub(super) fn timeout_factor(&self) -> u32 {
-        let initial = match &self.credentials {
-            Some(Credentials::Password { .. }) => PASSWORD_TIMEOUT_FACTOR,
-            None if !self.is_fetched && !self.names_namespace => return 1,
-            _ => 1,
+    /// The handshake's timeout, in connect timeouts. It grows, because each further login adds to the servers' work. Only a
+    /// password costs so much that it grows before all `servers` have been tried.
+    pub(super) fn timeout_factor(&self, servers: u32) -> u32 {
+        let factor = match &self.credentials {
+            Some(Credentials::Password { .. }) => self.timeouts.saturating_add(PASSWORD_TIMEOUT_FACTOR),
+            None if !self.is_fetched && !self.names_namespace => 1,
+            _ => (self.timeouts / servers).saturating_add(1),
         };
-        self.timeouts.saturating_add(initial).min(TIMEOUT_FACTOR_MAX)
+        factor.min(TIMEOUT_FACTOR_MAX)
     }
 
     pub(super) fn on_timeout(&mut self) {

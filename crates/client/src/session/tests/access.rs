@@ -346,13 +346,17 @@ fn token_source_is_called_for_each_hello_but_not_for_each_attempt() {
 
 #[test]
 fn slow_logins_get_more_time() {
-    let mut harness = Harness::new(ClientSettings { credentials: Some(Credentials::password("a", "b")), ..settings() });
-    let allowed = [(); 8].map(|()| {
-        harness.next_address();
-        harness.session.connected(harness.now);
-        (harness.session.next_tick().unwrap() - harness.now).as_millis()
-    });
-    assert_eq!(allowed, [2000, 2500, 3000, 3500, 4000, 4500, 5000, 5000]);
+    let allowed = |settings| {
+        let mut harness = Harness::new(settings);
+        [(); 8].map(|()| {
+            harness.next_address();
+            harness.session.connected(harness.now);
+            (harness.session.next_tick().unwrap() - harness.now).as_millis()
+        })
+    };
+    let with_password = ClientSettings { credentials: Some(Credentials::password("a", "b")), ..settings() };
+    assert_eq!(allowed(with_password), [2000, 2500, 3000, 3500, 4000, 4500, 5000, 5000]);
+    assert_eq!(allowed(with_token()), [500, 500, 500, 1000, 1000, 1000, 1500, 1500]);
 }
 
 #[test]
