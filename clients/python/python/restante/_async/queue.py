@@ -48,7 +48,7 @@ class Queue(Subscriber):
         if _arguments.sets_only_backoff(options):
             # The change has succeeded, so a failure to read it back is not the caller's concern.
             with suppress(RestanteError):
-                maximum = (await self.info()).settings.max_backoff
+                maximum = (await self.info()).settings.retry.max_backoff
                 _arguments.warn_if_backoff_is_capped(self.name, options, maximum.total_seconds())
 
     async def pause(self) -> None:

@@ -50,7 +50,7 @@ class Queue(Subscriber):
         if _arguments.sets_only_backoff(options):
             # The change has succeeded, so a failure to read it back is not the caller's concern.
             with suppress(RestanteError):
-                maximum = (self.info()).settings.max_backoff
+                maximum = (self.info()).settings.retry.max_backoff
                 _arguments.warn_if_backoff_is_capped(self.name, options, maximum.total_seconds())
 
     def pause(self) -> None:
