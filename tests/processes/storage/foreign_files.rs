@@ -105,8 +105,9 @@ fn quiet_server_reports_a_disk_that_fills_up() {
 fn purge_returns_space_at_zero_bytes_free() {
     let Some((_volume, mut cluster)) = start(1) else { return };
     let data = cluster.data(0);
-    for queue in ["purged", "deleted", "acked"] {
-        send(&cluster, queue, 120);
+    // The second queue has the third segment to itself. Compaction may move its other messages in among live ones.
+    for (queue, count) in [("purged", 120), ("deleted", 140), ("acked", 100)] {
+        send(&cluster, queue, count);
     }
     // Four checkpoints write one message segment of 8 MiB each.
     wait_for("the checkpoints", || (message_bytes(&data) >= 32 * MIB).then_some(()));
@@ -127,7 +128,7 @@ fn purge_returns_space_at_zero_bytes_free() {
     cluster.wait_for_leader();
     cluster.run(&["queue", "delete", "deleted", "--yes"]).ok();
     shrinks_to(23_000_000);
-    cluster.run(&["work", "acked", "--count", "120", "--concurrency", "8", "--", "true"]).ok();
+    cluster.run(&["work", "acked", "--count", "100", "--concurrency", "8", "--", "true"]).ok();
     shrinks_to(6_000_000);
 
     drop(greedy);
