@@ -88,8 +88,10 @@ fn accounts(grants: &Grants, mut after: Option<Option<AccountUser>>, limit: usiz
             let item = reader.account_usage(owner, account);
             step.spend(WorkBudget::ROW + reader.owner_units(owner, "") * item.usage.kinds.len() as u64);
             items.push(item);
+            // The route of an administrator acts as the user who has last changed it.
+            unchecked.push((owner, Resource::DeadLetterRoutes, None));
             if !reader.is_trusted(account) {
-                unchecked.extend([Resource::Subscriptions, Resource::DeadLetterRoutes].map(|kind| (owner, kind, None)));
+                unchecked.push((owner, Resource::Subscriptions, None));
             }
         };
         Ok(Page { items: std::mem::take(&mut items), more })
@@ -110,7 +112,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Nothing of a stored administrator is suspended, and it may own millions of subscriptions.
+    /// No subscription of a stored administrator is suspended, and it may own millions.
     fn is_trusted(&self, Account { record, .. }: &Account) -> bool {
         match &record.actor.subject {
             Some(subject) => !subject.is_external() && self.catalog.access.is_admin(&record.actor),

@@ -197,6 +197,21 @@ fn dead_letters_go_to_the_default_queue_while_their_route_is_suspended() {
 }
 
 #[test]
+fn route_of_an_administrator_counts_as_suspended_if_its_editor_may_not_use_it() {
+    let mut fixture = Fixture::default();
+    let root = fixture.stored_user("root", &["admin"]);
+    let ann = fixture.stored_user("ann", &["consume queue:jobs", "send queue:mine"]);
+    let route = |to| vec![QueueSetting::Retry(RetrySetting::DeadLetterQueue(Some(name(to))))];
+    for (queue, settings) in [("first", vec![]), ("mine", vec![]), ("jobs", route("first"))] {
+        fixture.operate_as(&root, Operation::CreateQueue { queue: name(queue), settings }).unwrap();
+    }
+    fixture.operate_as(&ann, Operation::UpdateQueue { queue: name("jobs"), settings: route("mine") }).unwrap();
+    assert_eq!(fixture.account(&root).suspended_objects, 0);
+    fixture.set_roles("ann", &[]);
+    assert_eq!(fixture.account(&root).suspended_objects, 1);
+}
+
+#[test]
 fn deleting_a_user_ends_what_acts_for_it_and_frees_the_names() {
     let mut fixture = Fixture::default();
     let ann = fixture.stored_user("ann", &["admin"]);
