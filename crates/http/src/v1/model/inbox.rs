@@ -362,6 +362,8 @@ mod tests {
         assert_eq!(read(r#"{"prefetch": 7.0}"#).unwrap(), Some(7));
         assert_eq!(read(r#"{"prefetch": null}"#).unwrap(), None);
         assert_eq!(read("{}").unwrap(), None);
+        let dry_run = parse::<crate::v1::model::dry_run::DryRunRequest>(r#"{"payload_bytes": 7.0}"#);
+        assert_eq!(dry_run.unwrap().payload_bytes, Some(7));
         for error in [r#"{"prefetch": 7.5}"#, r#"{"prefetch": -1}"#, r#"{"prefetch": "7"}"#, r#"{"prefetch": 1e300}"#] {
             assert!(read(error).is_err(), "{error}");
         }

@@ -292,7 +292,7 @@ pub(super) async fn unsubscribe(
     get, path = "/v1/topics/{topic}/subscriptions", tag = "topics", operation_id = "listTopicSubscriptions",
     params(
         ("topic" = String, Path, description = "The topic's name, or the filter of a retained family.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
-        ("after" = Option<String>, Query, description = "The `next` of the previous page.", pattern = "^[0-9]{1,19}:[^\\x00-\\x1f\\x7f-\\x9f]{1,255}$"),
+        ("after" = Option<String>, Query, description = "The `next` of the previous page.", pattern = "^[0-9]{1,19}:((([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])+([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])|[^.*>\\x00-\\x1f\\x7f-\\x9f]+|[*>])$"),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 500),
     ),
     responses(
@@ -315,7 +315,7 @@ pub(super) async fn topic_subscriptions(
     get, path = "/v1/queues/{queue}/subscriptions", tag = "queues", operation_id = "listQueueSubscriptions",
     params(
         ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
-        ("after" = Option<String>, Query, description = "The `next` of the previous page.", pattern = "^[0-9]{1,19}:[^\\x00-\\x1f\\x7f-\\x9f]{1,255}$"),
+        ("after" = Option<String>, Query, description = "The `next` of the previous page.", pattern = "^[0-9]{1,19}:((([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])+([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])|[^.*>\\x00-\\x1f\\x7f-\\x9f]+|[*>])$"),
         ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 500),
     ),
     responses(
