@@ -199,6 +199,7 @@ fn dead_letters_go_to_the_default_queue_while_their_route_is_suspended() {
 #[test]
 fn route_of_an_administrator_counts_as_suspended_if_its_editor_may_not_use_it() {
     let mut fixture = Fixture::default();
+    fixture.state.catalog.feature_level = restante_proto::FeatureLevel::V0_4;
     let root = fixture.stored_user("root", &["admin"]);
     let ann = fixture.stored_user("ann", &["consume queue:jobs", "send queue:mine"]);
     let route = |to| vec![QueueSetting::Retry(RetrySetting::DeadLetterQueue(Some(name(to))))];
