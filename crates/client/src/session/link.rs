@@ -82,7 +82,7 @@ const EXTENSION_STEP: Duration = Duration::from_millis(500);
 const EXTENSION_MAX: Duration = Duration::from_secs(50);
 /// How many connect timeouts a server gets at most to accept a client that another has rejected.
 const ROUND_TIMEOUT_FACTOR_MAX: u32 = 10;
-/// The size of a `Hello` after a lost connection, which is more than an Ethernet packet holds. The path to the next server may
+/// After a lost connection, a `Hello` is padded to this size, which exceeds the Ethernet MTU. The path to the next server may
 /// lose large packets, and a handshake times out sooner than a heartbeat. Each server gets at most one such attempt, because
 /// a path that carries only small requests is better than none.
 const PADDED_HELLO_BYTES: usize = 2 << 10;

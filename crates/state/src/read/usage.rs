@@ -88,7 +88,7 @@ fn accounts(grants: &Grants, mut after: Option<Option<AccountUser>>, limit: usiz
             let item = reader.account_usage(owner, account);
             step.spend(WorkBudget::ROW + reader.owner_units(owner, "") * item.usage.kinds.len() as u64);
             items.push(item);
-            // The route of an administrator acts as the user who has last changed it.
+            // A dead-letter route needs the permissions of the user who last changed it, even if an administrator owns it.
             unchecked.push((owner, Resource::DeadLetterRoutes, None));
             if !reader.is_trusted(account) {
                 unchecked.push((owner, Resource::Subscriptions, None));
@@ -112,7 +112,7 @@ impl Reader<'_> {
         }
     }
 
-    /// No subscription of a stored administrator is suspended, and it may own millions.
+    /// Whether the account's subscriptions need no check. An administrator may own millions, and none is ever suspended.
     fn is_trusted(&self, Account { record, .. }: &Account) -> bool {
         match &record.actor.subject {
             Some(subject) => !subject.is_external() && self.catalog.access.is_admin(&record.actor),

@@ -32,7 +32,8 @@ enum Work {
 
 /// A task that waits for the outcome of a command, and then does what must follow it.
 ///
-/// Dropping this tells the task that the outcome is unknown, as when the caller disconnects. Tokens are then revoked all the same.
+/// Dropping this tells the task that the outcome is unknown, as when the caller disconnects. The password may have
+/// changed, so the task still revokes the login tokens.
 pub(crate) struct FollowUp {
     has_succeeded: oneshot::Sender<bool>,
     task: JoinHandle<Result<(), RequestError>>,
