@@ -95,9 +95,9 @@ class Runner:
             self.fail(f"error in the runner: {traceback.format_exc()}")
 
     @contextmanager
-    def expecting_exit(self, name, error):
-        """Meanwhile, the program is restarted without a failure if it has logged this error before it exits."""
-        self._expected_exits[name] = (error.encode(), self.log(name).stat().st_size)
+    def expecting_exit(self, name, *errors):
+        """Meanwhile, the program is restarted without a failure if it has logged one of these errors before it exits."""
+        self._expected_exits[name] = (errors, self.log(name).stat().st_size)
         try:
             yield
         finally:
@@ -106,10 +106,10 @@ class Runner:
     def _is_exit_expected(self, name):
         if name not in self._expected_exits:
             return False
-        error, position = self._expected_exits[name]
+        errors, position = self._expected_exits[name]
         log = self.log(name).read_bytes()
-        self._expected_exits[name] = (error, len(log))
-        return error in log[position:]
+        self._expected_exits[name] = (errors, len(log))
+        return any(error.encode() in log[position:] for error in errors)
 
     def start(self, name, command, host="clients", **variables):
         def spawn():

@@ -74,7 +74,11 @@ class Soak:
         if fault != self.faults.cut_off_clients:
             return self.inject_and_recover(fault)
         # Behind the cut, Celery's old connection keeps its exclusive queue. See docs/how-to/move-from-rabbitmq.md.
-        with self.runner.expecting_exit("default-celery-worker", "Unrecoverable error: ResourceLocked"):
+        locked = "Unrecoverable error: ResourceLocked"
+        # The restarted worker then gives up if its first server is behind the cut, before it has sent a byte on that connection.
+        # It does so with RabbitMQ too: see findings/celery-does-not-fail-over-from-a-silent-broker.sh.
+        unanswered = "self.sock.connect(sa)\nTimeoutError: timed out"
+        with self.runner.expecting_exit("default-celery-worker", locked, unanswered):
             self.inject_and_recover(fault)
 
     def inject_and_recover(self, fault):
