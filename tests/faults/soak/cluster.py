@@ -121,7 +121,9 @@ class Cluster(Site):
         os.environ.update(AWS_ACCESS_KEY_ID="restante", AWS_SECRET_ACCESS_KEY="not-a-secret", AWS_REGION="us-east-1")
         os.mkdir("objects")
         options = f"-ip={self.network.ips['store']} -s3 -s3.port=8333 -master.volumeSizeLimitMB=256 -volume.max=64"
-        self.runner.start("store", f"weed server -dir=objects {options}", host="store")
+        # The parts of SeaweedFS reach each other through sockets in /tmp, which are named after their ports. With a shared /tmp,
+        # the store of another test would write into this one, although it has its own network namespace.
+        self.runner.start("store", f"unshare --mount ./private-tmp weed server -dir=objects {options}", host="store")
         s3 = boto3.client("s3", endpoint_url=self._store["RESTANTE_OBJECT_STORE_ENDPOINT"], region_name="us-east-1")
 
         def create_bucket():
