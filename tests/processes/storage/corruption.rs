@@ -406,7 +406,10 @@ impl Matrix {
             let is_kept = fs::read(&kept).is_ok_and(|kept| changes || kept == *bytes || path.ends_with("state.redb"));
             // Opening an intact checkpoint removes what a flush or compaction left unfinished.
             let is_opened = !matches!(class, OldSegment | CurrentSegment | Checkpoint | MessageSegments | SortedFiles);
-            let may_be_left_over = has_extension(path, "new")
+            // Opening the WAL removes its retired files, which await reuse and hold only purged entries.
+            let is_retired = has_extension(path, "old");
+            let may_be_left_over = is_retired
+                || has_extension(path, "new")
                 || has_extension(path, "tmp")
                 || (is_opened && (has_extension(path, "msg") || has_extension(path, "sst")));
             assert!(is_kept || may_be_left_over, "{cell}: {} is not kept", path.display());
