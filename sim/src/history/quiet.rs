@@ -23,12 +23,17 @@ pub enum Activity {
     /// One end of a client's connection is gone, and the other has not noticed.
     #[display("a client's socket is half open")]
     HalfOpenSocket,
+    /// A server knows that a client is gone, and still commits what it has read. A full queue can hold that up.
+    #[display("a server has not closed the socket of a client that is gone")]
+    ClosingConnection,
 }
 
 impl Journal {
     /// Returns `None` if the cluster is quiet. Traffic counts for `margin` after it, and a timer from `margin` before it is due.
     pub(crate) fn activity(&self, margin: Duration) -> Option<Activity> {
-        let (now, is_half_open) = context::expect(|run| (run.elapsed(), run.sockets(|all| all.has_half_open())));
+        let now = context::expect(|run| run.elapsed());
+        let is_half_open = context::expect(|run| run.sockets(|all| all.has_half_open()));
+        let is_closing = context::expect(|run| run.sockets(|all| all.has_abandoned()));
         let state = self.0.lock();
         let mut recent = state.history.entries.iter().rev().take_while(|entry| now < entry.at + margin);
         let last = state.history.ledger.last();
@@ -40,8 +45,10 @@ impl Journal {
             Some(Activity::UnfinishedWork)
         } else if last.and_then(|it| it.timer_due_at).is_some_and(|at| at <= now + margin) {
             Some(Activity::DueTimer)
+        } else if is_half_open {
+            Some(Activity::HalfOpenSocket)
         } else {
-            is_half_open.then_some(Activity::HalfOpenSocket)
+            is_closing.then_some(Activity::ClosingConnection)
         }
     }
 }

@@ -164,10 +164,11 @@ impl Task {
         }
     }
 
-    /// Waits until the cluster is quiet, apart from half-open sockets, which may stay for as long as the stage lasts.
+    /// Waits until the cluster is quiet, apart from the sockets of clients that are gone, which may stay for as long as the stage lasts.
     pub async fn until_quiet(&self) {
         let journal = &self.client.ctx.journal;
-        until(|| matches!(journal.activity(Duration::ZERO), None | Some(Activity::HalfOpenSocket))).await;
+        let is_ignored = |activity| matches!(activity, Activity::HalfOpenSocket | Activity::ClosingConnection);
+        until(|| journal.activity(Duration::ZERO).is_none_or(is_ignored)).await;
     }
 
     /// Like [`Self::sleep`], for a random time of up to `max_ms`.

@@ -350,6 +350,15 @@ impl Sockets {
         self.half_open(false).next().is_some()
     }
 
+    /// Whether a server still holds the socket of a client that is gone, whether or not it has noticed that.
+    pub(crate) fn has_abandoned(&self) -> bool {
+        self.connections.values().any(|Connection { label, ends, .. }| {
+            let is_client_gone = matches!(ends[OPENER].state, State::Closed | State::Failed(_));
+            let is_held = ends[ACCEPTOR].is_accepted && ends[ACCEPTOR].state != State::Closed;
+            is_client_gone && is_held && label.starts_with("client")
+        })
+    }
+
     /// Resets the half-open sockets to which nothing is on its way, as TCP keepalive does in the end. With bridges, servers are clients too.
     pub(crate) fn probe_half_open(&mut self, has_bridges: bool) {
         let is_silent = |socket: &SocketId| {

@@ -139,6 +139,22 @@ fn killed_process_closes_its_connections_and_refuses_new_ones() {
 }
 
 #[test]
+fn socket_is_abandoned_until_the_server_closes_it() {
+    let mut pair = Pair::new("");
+    pair.sockets.hosts[A].name = "client1".into();
+    let (client, server) = pair.open(A);
+    assert!(!pair.sockets.has_abandoned());
+
+    pair.sockets.close(client);
+    pair.wait(20);
+    assert_eq!(pair.read(server), Poll::Ready(Ok(0)));
+    assert!(pair.sockets.has_abandoned() && !pair.sockets.has_half_open());
+
+    pair.sockets.close(server);
+    assert!(!pair.sockets.has_abandoned());
+}
+
+#[test]
 fn host_without_power_is_silent_and_resets_old_connections_later() {
     let mut pair = Pair::new("");
     let (opener, _) = pair.open(A);
