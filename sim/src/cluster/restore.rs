@@ -51,10 +51,22 @@ pub(super) async fn begin_with(backup: &[u8], settings: &Settings) -> Result<Res
         restore_cluster(backup, &before, settings, &mut earlier).await?;
     }
     // A pause does not protect what had expired at the backup.
-    if runtime::rng().random_bool(PAUSED_RESTORE_PROBABILITY) && !before.is_timer_due(before.stamp()) {
+    if runtime::rng().random_bool(PAUSED_RESTORE_PROBABILITY) && !has_expired_work(&before) {
         check_pause(backup, settings).await?;
     }
     Ok(Restored { cluster: header.cluster.0, applied: header.applied, digest: before.digest(), contents, is_due })
+}
+
+/// Whether a timer is due, or a queue holds an expired message. A leased one has no timer: it leaves when its lease ends.
+fn has_expired_work(state: &StateMachine) -> bool {
+    let now = state.stamp();
+    let holds_expired = |namespace, queue: &QueueInfo| {
+        let is_too_old = queue.settings.ttl_ms.is_some_and(|ttl_ms| queue.stats.oldest_age_ms >= Some(ttl_ms));
+        let is_past_deadline = |run: &PendingRun| run.expires_at.is_some_and(|at| at <= now.elapsed);
+        is_too_old || listings::queued(state, namespace, &queue.name).iter().any(is_past_deadline)
+    };
+    let has_expired = |namespace| listings::queues(state, namespace).iter().any(|it| holds_expired(namespace, it));
+    state.is_timer_due(now) || state.namespaces().any(has_expired)
 }
 
 /// Restores a backup, cuts the power, bootstraps a single-server cluster and compares its state with `before`. The
