@@ -178,7 +178,8 @@ impl<'a> Flow<'a> {
             }
             Event::Removed { place, offset, cause, .. } if is_at(place, &self.log) => {
                 let Some(message) = self.pending.iter_mut().rfind(|it| it.offset == *offset) else { return Ok(()) };
-                message.removal = Some(*cause);
+                // A message that was dead-lettered is no gap when its retained topic drops it later.
+                message.removal.get_or_insert(*cause);
                 let rule = match cause {
                     Removal::DeadLettered => "a bridge has dead-lettered a message that could pass",
                     _ => "the source of a bridge has freed a message that the destination lacks",
