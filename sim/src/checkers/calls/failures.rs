@@ -557,7 +557,7 @@ impl Case<'_, '_> {
     /// trip for a request, but a redrive takes one for each of its steps.
     fn is_still_running(&self) -> bool {
         let last = commands_of(self.audit, self.record).take_while(|step| step.at <= self.end.at).last();
-        self.record.protocol() == Protocol::Http
+        self.record.is_http()
             && self.end.at - self.record.start.at >= self.audit.plan.round_trip()
             && last.is_some_and(|it| it.partial_outcome().is_some() && self.end.at - it.at < self.audit.round_trip / 2)
     }
