@@ -57,7 +57,8 @@ pub(super) async fn begin_with(backup: &[u8], settings: &Settings) -> Result<Res
     Ok(Restored { cluster: header.cluster.0, applied: header.applied, digest: before.digest(), contents, is_due })
 }
 
-/// Whether a timer is due, or a queue holds an expired message. A leased one has no timer: it leaves when its lease ends.
+/// Whether a timer is due, or a queue holds a message whose TTL has elapsed. Timers alone do not show the latter, because
+/// an expired message that a consumer holds is removed only when its lease ends.
 fn has_expired_work(state: &StateMachine) -> bool {
     let now = state.stamp();
     let holds_expired = |namespace, queue: &QueueInfo| {

@@ -23,7 +23,8 @@ pub enum Activity {
     /// One end of a client's connection is gone, and the other has not noticed.
     #[display("a client's socket is half open")]
     HalfOpenSocket,
-    /// A server knows that a client is gone, and still commits what it has read. A full queue can hold that up.
+    /// A client has disconnected, but its server is still committing the publishes that it had read from the socket.
+    /// A full queue can delay them.
     #[display("a server has not closed the socket of a client that is gone")]
     ClosingConnection,
 }

@@ -178,7 +178,8 @@ impl<'a> Flow<'a> {
             }
             Event::Removed { place, offset, cause, .. } if is_at(place, &self.log) => {
                 let Some(message) = self.pending.iter_mut().rfind(|it| it.offset == *offset) else { return Ok(()) };
-                // A message that was dead-lettered is no gap when its retained topic drops it later.
+                // Keep the first cause. If the bridge has copied the message to its dead-letter queue, the message is
+                // not lost when retention later deletes the original, so it must not count as a gap.
                 message.removal.get_or_insert(*cause);
                 let rule = match cause {
                     Removal::DeadLettered => "a bridge has dead-lettered a message that could pass",
