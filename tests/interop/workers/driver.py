@@ -102,6 +102,13 @@ class Queue:
     def cancel(self, name: str) -> None:
         self.call("POST", f"/jobs/{self._ids[name]}/cancel")
 
+    def wait_until_running(self, name: str) -> None:
+        """Waits until the cluster has recorded the start of a job, which a worker reports while the handler already runs.
+
+        A lease that expires before that leaves no error and costs no attempt.
+        """
+        wait_until(f"the start of job {name} is recorded", lambda: self.job(name)["cause"] == "running")
+
     def outcome(self, name: str) -> tuple[str, int, object]:
         """Waits for the end of a job, and returns its state, its failed attempts and its result."""
         job = wait_until(f"job {name} has ended", lambda: (job := self.job(name))["ended"] and job)

@@ -73,6 +73,7 @@ def test_lost_lease(cluster: Cluster, worker: Worker) -> None:
     queue.send("job")
     worker.start(queue, concurrency=2)
     first = worker.started("job")
+    queue.wait_until_running("job")
 
     worker.signal(signal.SIGSTOP)
     wait_until("the lease has expired", lambda: queue.job("job")["error"])

@@ -158,6 +158,7 @@ def test_lease_replaces_that_of_the_queue(cluster: Cluster, worker: Worker) -> N
     queue.send("job")
     worker.start(queue, concurrency=1, options=["--lease=2s"])
     worker.started("job")
+    queue.wait_until_running("job")
     worker.signal(signal.SIGSTOP)
     # A silent worker is also disconnected after a while, which gives another error.
     assert "lease" in wait_until("the lease has expired", lambda: queue.job("job")["error"])
