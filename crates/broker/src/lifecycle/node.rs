@@ -156,8 +156,15 @@ impl Node {
         let mut store =
             LogStore::new(log.clone(), storage_failure.clone())?.with_read_bytes(settings.batch_limits.log_read_bytes);
         let state_machine = StateMachineHandle(state.clone());
-        let raft = match store.replay_committed(&state).await {
-            Ok(()) => {
+        let replayed = async {
+            store.replay_committed(&state).await?;
+            store.unapplied_addresses(&state).await
+        };
+        let raft = match replayed.await {
+            Ok(announced) => {
+                for server in &announced {
+                    addresses.set_reported(server);
+                }
                 Raft::new(identity.replica_id, config, network, store, state_machine).await.map_err(|e| e.to_string())
             }
             Err(error) => Err(error.to_string()),

@@ -1,8 +1,8 @@
 //! Finds the current address of each peer.
 //!
 //! A server may restart at a new address, which the others learn from its status or from a referral. The addresses in
-//! the replicated state and in the local configuration serve to make the first contact. The handshake rejects any server
-//! with the wrong cluster or replica id.
+//! the unapplied log, the replicated state and the local configuration serve to make the first contact. The handshake
+//! rejects any server with the wrong cluster or replica id.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,8 @@ impl AddressBook {
         self.set(server, |known| &mut known.listed);
     }
 
-    /// Records the address in a status or a referral. Returns whether it reveals a move that the replicated state lacks.
+    /// Records the address in a status, a referral or an unapplied log entry. Returns whether it reveals a move that the
+    /// replicated state lacks.
     pub fn set_reported(&self, server: &ServerAddress) -> bool {
         let has_moved = self.known.lock().get(&server.name).is_some_and(|known| {
             let listed = known.listed.as_ref().or(known.configured.as_ref());

@@ -17,14 +17,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::EntryPayload;
-
 use super::state_machine::{CheckpointMeta, StateStore};
-use super::types::{Entry, EntryBody};
+use super::types::{Entry, command_frames};
 use crate::config::settings::BALLAST_BASE_BYTES;
 use restante_proto::request::command::Command;
-use restante_proto::storage::batch::decode_entry;
-use restante_proto::wire::frame;
 use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};
 use restante_state::StateMachine;
@@ -293,12 +289,8 @@ impl StateStore {
 
 /// Returns whether `entry` has a command that adds messages.
 fn has_sends(entry: &Entry) -> bool {
-    let EntryPayload::Normal(EntryBody(body)) = &entry.payload else { return false };
-    let Ok((_, batches)) = decode_entry(body) else { return false };
-    batches.into_iter().any(|mut batch| {
-        std::iter::from_fn(|| frame::split_bytes(&mut batch.frames).ok()?)
-            .any(|frame| Command::take(&frame.payload).is_ok_and(|(command, _)| command.first_send().is_some()))
-    })
+    command_frames(entry)
+        .any(|frame| Command::take(&frame.payload).is_ok_and(|(command, _)| command.first_send().is_some()))
 }
 
 /// The estimated size of a state on disk, in bytes.

@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
+use std::pin::pin;
 use std::sync::Arc;
 
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
@@ -14,8 +15,10 @@ use super::failure::StorageFailure;
 use super::format::{Encodable, decode, encode};
 use super::messages;
 use super::state_machine::{StateMachineHandle, StateStore};
-use super::types::{Entry, LogId, TypeConfig, Vote};
+use super::types::{Entry, LogId, TypeConfig, Vote, command_frames};
 use crate::config::batch_limits::BatchLimits;
+use restante_proto::request::command::Command;
+use restante_proto::{Name, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_runtime::event::{self, EntryRun, Event};
@@ -74,6 +77,30 @@ impl LogStore {
             Ok((entry, None))
         });
         StateMachineHandle(store.clone()).apply(Box::pin(entries)).await
+    }
+
+    /// Returns the addresses that servers announce in the entries that `store` has not applied, oldest first.
+    ///
+    /// A crash can lose the commit index of such an entry. Committing it again takes a quorum, which may need the server that
+    /// has moved.
+    ///
+    /// # Errors
+    /// Fails if the entries cannot be read.
+    pub async fn unapplied_addresses(&mut self, store: &StateStore) -> io::Result<Vec<ServerAddress>> {
+        let Some((first, last)) = self.log.first_index().zip(self.log.last()) else { return Ok(Vec::new()) };
+        let unapplied = store.applied().0.map_or(0, |id| id.index + 1);
+        let mut entries = pin!(self.entries_stream(unapplied.max(first)..=last).await);
+        let mut addresses = Vec::new();
+        while let Some(entry) = entries.try_next().await? {
+            for frame in command_frames(&entry) {
+                if let Ok((Command::Join { server, address, .. }, _)) = Command::take(&frame.payload)
+                    && let Ok(name) = Name::new(server)
+                {
+                    addresses.push(ServerAddress { name, address: address.to_owned() });
+                }
+            }
+        }
+        Ok(addresses)
     }
 
     /// Reads the first entries in `range` that `log` still has, up to `max_bytes` or one larger entry.

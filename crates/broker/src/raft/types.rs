@@ -8,6 +8,8 @@ use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use serde::{Deserialize, Serialize};
 
 use super::async_runtime::{RaftRuntime, RaftWatchReceiver};
+use restante_proto::storage::batch::decode_entry;
+use restante_proto::wire::frame::{self, Frame};
 use restante_proto::wire::peer::InitialSettings;
 use restante_proto::{Name, ReplicaId};
 
@@ -64,6 +66,15 @@ pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Member
 pub type Payload = EntryPayload<EntryBody, Membership>;
 /// A log entry.
 pub type Entry = openraft::Entry<CommittedLeaderId, Payload>;
+/// Returns the frames of the commands in `entry`, in order. Skips what cannot be decoded, which applying the entry reports.
+pub(super) fn command_frames(entry: &Entry) -> impl Iterator<Item = Frame> + use<> {
+    let batches = match &entry.payload {
+        EntryPayload::Normal(EntryBody(body)) => decode_entry(body).map(|(_, batches)| batches).unwrap_or_default(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => Vec::new(),
+    };
+    batches.into_iter().flat_map(|mut batch| std::iter::from_fn(move || frame::split_bytes(&mut batch.frames).ok()?))
+}
+
 /// A snapshot's last log id and membership.
 pub type SnapshotMeta = openraft::storage::SnapshotMeta<CommittedLeaderId, Membership>;
 /// A Raft snapshot.
