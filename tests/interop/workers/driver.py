@@ -103,7 +103,7 @@ class Queue:
         self.call("POST", f"/jobs/{self._ids[name]}/cancel")
 
     def wait_until_running(self, name: str) -> None:
-        """Waits until the cluster has recorded the start of a job, which a worker reports while the handler already runs.
+        """Waits until the cluster has recorded the start of a job, which a worker reports in the background.
 
         A lease that expires before that leaves no error and costs no attempt.
         """
