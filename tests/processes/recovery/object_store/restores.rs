@@ -145,7 +145,10 @@ async fn paused_copy_keeps_everything_through_restarts_until_it_is_resumed() {
     });
     drop(old);
     new.start_all();
-    let ticks = run_on(&new, "queue peek ticks").lines().count();
+    let count_ticks = |cluster: &Cluster| {
+        cluster.run(&["queue", "show", "ticks", "--json"]).json()["stats"]["ready"].as_u64().expect("a count")
+    };
+    let ticks = count_ticks(&new);
     new.kill_all();
     new.start_all();
     new.kill(new.wait_for_leader());
@@ -159,7 +162,7 @@ async fn paused_copy_keeps_everything_through_restarts_until_it_is_resumed() {
     let mut cursor = client.topic("news").cursor("reader", Start::Earliest).await.expect("open");
     let shown = ["queue peek jobs", "replay events", "peek bob"].map(|line| run_on(&new, line)).concat();
     assert!(["lasting", "brief", "history", "hello"].iter().all(|it| shown.contains(it)), "{shown}");
-    assert_eq!(run_on(&new, "queue peek ticks").lines().count(), ticks);
+    assert_eq!(count_ticks(&new), ticks);
     tokio::select! {
         biased;
         _ = jobs.next() => panic!("a job was delivered"),
@@ -172,7 +175,7 @@ async fn paused_copy_keeps_everything_through_restarts_until_it_is_resumed() {
     assert_eq!(next_job(&mut jobs).await.payload, "lasting");
     within("a message", inbox.next()).await.expect("a message").expect("no error");
     within("an event", cursor.next()).await.expect("an event").expect("no error");
-    wait_for("an occurrence", || (run_on(&new, "queue peek ticks").lines().count() > ticks).then_some(()));
+    wait_for("an occurrence", || (count_ticks(&new) > ticks).then_some(()));
     assert!(!run_on(&new, "queue peek jobs").contains("brief") && !run_on(&new, "replay events").contains("history"));
     new.wait_until("it has resumed", |status| !problems(status).contains("are paused"));
     assert_eq!(call(&address, "POST", "/resume", None).status, 204);
