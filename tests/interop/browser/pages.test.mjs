@@ -75,12 +75,17 @@ test("the API browser runs its own examples", async () => {
   const [, { messages }] = await execute("leases-receive");
   assert.deepEqual(messages.map((message) => message.payload_json), [{ resize: 17 }, { resize: 17 }]);
   assert.deepEqual(page.errors, []);
+  await page.close();
+});
 
+test("the API browser explains an error code", async () => {
   const { type } = await (await fetch(`http://${servers[0]}/v1/queues/missing`)).json();
-  const explained = await open(`http://${servers[0]}${type}`);
-  await explained.locator("#problem").getByText("GET /v1/queues/{queue}", { exact: true }).click();
-  await explained.locator("#operations-queues-getQueue.is-open").waitFor();
-  await Promise.all([page.close(), explained.close()]);
+  assert.equal(type, "/v1/docs#problem-no_such_queue");
+  const page = await open(`http://${servers[0]}${type}`);
+  await page.locator("#problem").getByText("GET /v1/queues/{queue}", { exact: true }).click();
+  await page.locator("#operations-queues-getQueue.is-open").waitFor();
+  assert.deepEqual(page.errors, []);
+  await page.close();
 });
 
 for (const run of [1, 2]) {

@@ -19,18 +19,19 @@ SwaggerUIBundle({
 });
 
 /**
- * A plugin that gives Swagger UI's resolver only what an operation needs. For OpenAPI 3.1, the resolver converts its whole
- * input whenever an operation is opened, which blocks the page for seconds with the complete document.
+ * A plugin that gives Swagger UI's resolver only the part that it is asked for. For OpenAPI 3.1, the resolver converts its whole
+ * input for each part: the security schemes when the page loads, and each operation or schema that is opened. With the complete
+ * document, each conversion blocks the page for seconds.
  */
 function resolveExcerpts({ fn: { resolveSubtree } }) {
-  const resolveExcerpt = (whole, pointer, options) =>
-    resolveSubtree(pointer[0] === "paths" ? excerpt(whole, pointer[1]) : whole, pointer, options);
+  const resolveExcerpt = (whole, pointer, options) => resolveSubtree(excerpt(whole, pointer), pointer, options);
   return { fn: { resolveSubtree: resolveExcerpt } };
 }
 
-/** Returns the OpenAPI document with only the operations of `path`, and the schemas that those refer to. */
-function excerpt(whole, path) {
-  const schemas = {};
+/** Returns the OpenAPI document with only the operations or schemas at `pointer`, and the schemas that those refer to. */
+function excerpt(whole, pointer) {
+  const selected = select(whole, pointer);
+  const schemas = { ...selected.components?.schemas };
   const includeReferences = (part) => {
     for (const [, name] of JSON.stringify(part).matchAll(/"#\/components\/schemas\/([^"/]+)/g)) {
       if (name in schemas) continue;
@@ -38,8 +39,13 @@ function excerpt(whole, path) {
       includeReferences(schemas[name]);
     }
   };
-  includeReferences(whole.paths[path]);
-  return { ...whole, paths: { [path]: whole.paths[path] }, components: { ...whole.components, schemas } };
+  includeReferences(selected);
+  return { ...whole, paths: selected.paths ?? {}, components: { ...whole.components, schemas } };
+}
+
+/** Returns a copy of `value` with only the nested property that the list of keys names. */
+function select(value, [key, ...rest]) {
+  return key === undefined ? value : { [key]: select(value[key], rest) };
 }
 
 function element(name, ...children) {
