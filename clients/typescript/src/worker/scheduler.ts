@@ -160,10 +160,11 @@ export class Scheduler {
    */
   updateLimits(): void {
     const exclusive = this.#exclusiveLane();
+    // Quick jobs free their slots before a new lease arrives.
+    const slowJobsOf = (lane: Lane) => (lane.pace.extra === 0 ? lane.runs.size : 0);
+    const slowJobs = this.lanes.reduce((sum, lane) => sum + slowJobsOf(lane), 0);
     for (const lane of this.lanes) {
-      // Quick jobs free their slots before a new lease arrives.
-      let taken = 0;
-      for (const other of this.lanes) if (other !== lane && other.pace.extra === 0) taken += other.runs.size;
+      const taken = slowJobs - slowJobsOf(lane);
       // The cluster does not count handlers that run on after their lease.
       let leased = 0;
       for (const run of lane.runs.values()) if (!run.isSettled) leased++;

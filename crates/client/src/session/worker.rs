@@ -43,6 +43,11 @@ impl Lane {
     fn conflicts_with(&self, job: &Delivery) -> bool {
         self.ids.contains(&job.message_id) || job.key().is_some_and(|key| self.keys.contains(key))
     }
+
+    /// The number of running jobs that lower other lanes' limits. Quick jobs free their slots before a new lease arrives.
+    fn slow_jobs(&self) -> u32 {
+        if self.pace.extra == 0 { self.running } else { 0 }
+    }
 }
 
 /// A job from its start until its handler has ended, which may be before or after its lease.
@@ -167,14 +172,18 @@ impl WorkerState {
         Some(run.lease)
     }
 
+    /// The number of slow jobs that are running in all lanes.
+    pub(super) fn slow_jobs(&self) -> u32 {
+        self.lanes.iter().map(Lane::slow_jobs).sum()
+    }
+
     /// The lane's limit of leases: those of its running jobs, the free concurrency, and a prefetch if its jobs are quick.
     ///
     /// Every lane is offered all of the free concurrency, because the worker cannot know which queue has jobs.
-    pub(super) fn limit(&self, index: usize) -> u32 {
+    /// The caller passes [`Self::slow_jobs`], so that it is counted once for all lanes.
+    pub(super) fn limit(&self, index: usize, slow_jobs: u32) -> u32 {
         let lane = &self.lanes[index];
-        // Quick jobs free their slots before a new lease arrives.
-        let is_slow_neighbour = |(other, lane): &(usize, &Lane)| *other != index && lane.pace.extra == 0;
-        let taken: u32 = self.lanes.iter().enumerate().filter(is_slow_neighbour).map(|(_, lane)| lane.running).sum();
+        let taken = slow_jobs - lane.slow_jobs();
         let room = self.concurrency.saturating_sub(taken + lane.leaseless);
         let leased = lane.running - lane.leaseless;
         let is_held_back = self.is_stalled || self.exclusive_lane().is_some_and(|exclusive| exclusive != index);

@@ -230,9 +230,10 @@ impl ClientSession {
         if worker.turns.tick(now) || worker.exclusive_lane() != exclusive || worker.is_stopped {
             self.wake_worker(key);
         }
+        let slow_jobs = self.workers[key].slow_jobs();
         for lane in lanes {
             let Some(consumer) = self.lane_consumer(key, lane) else { continue };
-            let limit = self.workers[key].limit(lane);
+            let limit = self.workers[key].limit(lane, slow_jobs);
             self.set_prefetch(consumer, limit);
             if self.workers[key].to_start == 0 {
                 self.return_prefetched(consumer);
