@@ -326,9 +326,11 @@ def outcome_of(trial: Trial) -> str:
     return "works"
 
 
-def test_every_pair_works_or_is_refused(app: App) -> None:
-    with ThreadPoolExecutor(24) as pool:
-        trials = list(pool.map(lambda pair: Trial(app, *pair), itertools.permutations(FEATURES, 2)))
+@pytest.mark.parametrize("checked", FEATURES)
+def test_every_pair_works_or_is_refused(app: App, checked: str) -> None:
+    others = [feature for feature in FEATURES if feature != checked]
+    with ThreadPoolExecutor(len(others)) as pool:
+        trials = list(pool.map(lambda other: Trial(app, checked, other), others))
         app.trials = {trial.queue.name: trial for trial in trials}
         with app.tasks.background_worker([app.name, *app.trials], concurrency=64):
             outcomes = list(pool.map(outcome_of, trials))
