@@ -91,8 +91,10 @@ def test_loop_of_ready_operations_lets_other_tasks_run(cluster: Cluster, inbox: 
     run(cluster, scenario)
 
 
-@pytest.mark.parametrize("cancellations", [1, 2])
-def test_cancelled_worker_finishes_or_releases_its_jobs(cluster: Cluster, queue: Queue, cancellations: int) -> None:
+@pytest.mark.parametrize("cancellations", [[1], [1, 1], [2]], ids=["once", "twice", "twice_before_it_runs"])
+def test_cancelled_worker_finishes_or_releases_its_jobs(
+    cluster: Cluster, queue: Queue, cancellations: list[int]
+) -> None:
     for payload in "abc":
         queue.send(payload)
 
@@ -106,8 +108,11 @@ def test_cancelled_worker_finishes_or_releases_its_jobs(cluster: Cluster, queue:
 
         worker = asyncio.create_task(client.queue(queue.name).work(handle, concurrency=2))
         await started.wait()
-        for _ in range(cancellations):
-            worker.cancel()
+        for count in cancellations:
+            for _ in range(count):
+                worker.cancel()
+            # A request does not yield to the worker's task if its reply is already there.
+            await asyncio.sleep(0)
             await client.queues()
         may_finish.set()
         await asyncio.wait([worker])
@@ -115,7 +120,7 @@ def test_cancelled_worker_finishes_or_releases_its_jobs(cluster: Cluster, queue:
 
     run(cluster, scenario)
     left = [(message.text, message.attempt) for message in queue.peek()]
-    assert left == [(payload, 1) for payload in ("c" if cancellations == 1 else "abc")]
+    assert left == [(payload, 1) for payload in ("c" if cancellations == [1] else "abc")]
 
 
 def test_handler_is_cancelled_with_its_job_and_at_its_timeout(cluster: Cluster, queue: Queue) -> None:

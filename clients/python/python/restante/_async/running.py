@@ -61,6 +61,7 @@ async def run(worker: _native.Worker, handle: Callable[[Job], Coroutine[Any, Any
 async def _run_jobs(worker: _native.Worker, handle: Callable[[Job], Coroutine[Any, Any, bool]]) -> None:
     tasks: dict[asyncio.Task[bool], _slow_jobs.HandlerRun] = {}
     slow_jobs = _slow_jobs.SlowJobs(log)
+    earlier_cancellations = _cancellations()
 
     async def watch() -> None:
         while True:
@@ -89,18 +90,25 @@ async def _run_jobs(worker: _native.Worker, handle: Callable[[Job], Coroutine[An
     finally:
         worker.stop()
         try:
-            await _finish(set(tasks))
+            await _finish(set(tasks), _cancellations() - earlier_cancellations)
         finally:
             watcher.cancel()
 
 
-async def _finish(tasks: set[asyncio.Task[bool]]) -> None:
-    """Waits for the handlers. Only the second cancellation of the current task cancels them."""
+def _cancellations() -> int:
+    """Counts the requests to cancel the current task. Those made before it next runs raise only one exception."""
     current = asyncio.current_task()
     assert current is not None
+    return current.cancelling()
+
+
+async def _finish(tasks: set[asyncio.Task[bool]], cancellations: int) -> None:
+    """Waits for the handlers. Only the second cancellation of the current task cancels them."""
     finished = asyncio.gather(*tasks, return_exceptions=True)
+    if cancellations > 1:
+        finished.cancel()
     try:
-        await (finished if current.cancelling() else asyncio.shield(finished))
+        await (finished if cancellations else asyncio.shield(finished))
     except asyncio.CancelledError:
         await finished
         raise
