@@ -44,7 +44,9 @@ impl Lane {
         self.ids.contains(&job.message_id) || job.key().is_some_and(|key| self.keys.contains(key))
     }
 
-    /// The number of running jobs that lower other lanes' limits. Quick jobs free their slots before a new lease arrives.
+    /// The number of this queue's running jobs that count against the concurrency offered to the worker's other queues.
+    ///
+    /// It is 0 if the jobs are short enough to be prefetched, because they end before the server can deliver another job.
     fn slow_jobs(&self) -> u32 {
         if self.pace.extra == 0 { self.running } else { 0 }
     }
@@ -172,7 +174,7 @@ impl WorkerState {
         Some(run.lease)
     }
 
-    /// The number of slow jobs that are running in all lanes.
+    /// The sum of [`Lane::slow_jobs`] over all queues of the worker.
     pub(super) fn slow_jobs(&self) -> u32 {
         self.lanes.iter().map(Lane::slow_jobs).sum()
     }
@@ -180,7 +182,8 @@ impl WorkerState {
     /// The lane's limit of leases: those of its running jobs, the free concurrency, and a prefetch if its jobs are quick.
     ///
     /// Every lane is offered all of the free concurrency, because the worker cannot know which queue has jobs.
-    /// The caller passes [`Self::slow_jobs`], so that it is counted once for all lanes.
+    ///
+    /// `slow_jobs` is the result of [`Self::slow_jobs`]. Computing it here, for each queue, would take quadratic time.
     pub(super) fn limit(&self, index: usize, slow_jobs: u32) -> u32 {
         let lane = &self.lanes[index];
         let taken = slow_jobs - lane.slow_jobs();
