@@ -117,8 +117,8 @@ pub(super) struct Outbound {
     pub last_sent: Offset,
     pub consumers: LiteMap<ConsumerId, Shared>,
     to_claim: VecDeque<(ConsumerId, Tag)>,
-    /// Number of claims that await their reply.
-    pub claiming: usize,
+    /// The claims that await their reply.
+    claiming: Vec<(ConsumerId, Tag)>,
     /// The PUBRECs and PUBCOMPs to record.
     pub delivered: Vec<(Offset, u16)>,
     pub completed: Vec<u16>,
@@ -162,7 +162,7 @@ impl Outbound {
             last_sent: state.acked,
             consumers: LiteMap::new(),
             to_claim: VecDeque::new(),
-            claiming: 0,
+            claiming: Vec::new(),
             delivered: Vec::new(),
             completed: Vec::new(),
         }
@@ -248,10 +248,16 @@ impl Outbound {
     /// leases end. The client's ack ends the others.
     pub fn on_leases_stopped(&mut self, consumer: ConsumerId, tags: Tags) {
         let Some(shared) = self.consumers.get_mut(&consumer) else { return };
+        let is_stopped = |(id, tag): &(ConsumerId, Tag)| *id == consumer && (tags.first..=tags.last).contains(tag);
+        // Later messages overtake one that must be claimed, so it can be unsent although its tag is below the last started one.
+        // A claim that is on its way has no effect on a stopped lease.
+        for (_, tag) in self.to_claim.iter().chain(&self.claiming).filter(|claim| is_stopped(claim)) {
+            shared.leases.settle(*tag, Settlement::Return);
+        }
+        self.to_claim.retain(|claim| !is_stopped(claim));
         let unsent = Tags { first: tags.first.max(Tag(shared.leases.started.0 + 1)), last: tags.last };
         if unsent.first <= unsent.last {
             shared.leases.settle(unsent, Settlement::Return);
-            self.to_claim.retain(|(id, tag)| *id != consumer || !(unsent.first..=unsent.last).contains(tag));
             self.on_leases_ended(consumer, unsent);
         }
     }
@@ -548,17 +554,22 @@ impl Outbound {
     /// The next message to claim, if the client has room for it. Claiming frees the lease, so without this limit a
     /// member would move the whole queue into its inbox.
     pub fn next_claim(&mut self) -> Option<(Source, ConsumerId, Tag)> {
-        while self.in_flight.len() + self.waiting.len() + self.claiming
+        while self.in_flight.len() + self.waiting.len() + self.claiming.len()
             < self.window.min(self.qos_2_window).min(CLAIMS_MAX)
         {
             let (consumer, tag) = self.to_claim.pop_front()?;
             if let Some(shared) = self.consumers.get_mut(&consumer) {
                 shared.leases.stop_renewing(tag);
-                self.claiming += 1;
+                self.claiming.push((consumer, tag));
                 return Some((shared.source.clone(), consumer, tag));
             }
         }
         None
+    }
+
+    /// Forgets a claim that has its reply.
+    pub fn on_claimed(&mut self, consumer: ConsumerId, tag: Tag) {
+        self.claiming.retain(|claim| *claim != (consumer, tag));
     }
 
     /// The commands that ack the finished messages of the inbox.
@@ -598,5 +609,6 @@ impl Outbound {
         self.unfinished.shrink_to_fit();
         self.finished.shrink_to_fit();
         self.to_claim.shrink_to_fit();
+        self.claiming.shrink_to_fit();
     }
 }

@@ -205,7 +205,7 @@ impl MqttSession {
                 }
                 self.outbound.on_recorded(&delivered, &completed, &mut self.output);
             }
-            SessionChange::Claim { .. } => self.outbound.claiming -= 1,
+            SessionChange::Claim { consumer, tag, .. } => self.outbound.on_claimed(consumer, tag),
             SessionChange::Close { .. } => {}
         }
     }

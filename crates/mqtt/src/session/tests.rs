@@ -4,7 +4,7 @@ use mqtt_proto::{Pid, QoS, QosPid};
 use restante_proto::messaging::consumer::{Attached, ConsumerLink};
 use restante_proto::messaging::session::SessionSubscription;
 use restante_proto::messaging::sharing::WhenFull;
-use restante_proto::queue::Settlement;
+use restante_proto::queue::{Settlement, Tags};
 use restante_proto::request::command::{Command, encode_content};
 use restante_proto::wire::client::{Delivery, OutcomeRun};
 use restante_proto::{Epoch, Id, NamespaceId, Offset, SendAck, SendOutcome, Sequence, Tag, Timestamp};
@@ -279,6 +279,29 @@ fn ack_of_a_former_member_precedes_the_end_of_its_connection() {
         session.receive(v5::Puback::new_success(id));
         session.end(ending);
         assert_eq!(last_settlements(&session.close(restante_proto::Time(0), None)[0]), [(1, Settlement::Ack)]);
+    }
+}
+
+#[test]
+fn stopped_lease_is_returned_if_a_later_message_has_overtaken_its_claim() {
+    // A full window keeps the claim from being submitted.
+    for (window, claims) in [(1, 0), (8, 1)] {
+        let mut session = session();
+        let request_id = join_group(&mut session);
+        session.reply(Reply::Attached { request_id, attached: Attached::queue(Id(9), 0, 1000) });
+        session.output().clear();
+        session.outbound.window = window;
+        session.deliver_from(Some(Id(9)), "t", 1, "2");
+        session.deliver_from(Some(Id(9)), "t", 2, "1");
+        session.sent_id();
+        assert_eq!(session.take_commands().len(), claims);
+        let tags = Tags { first: Tag(1), last: Tag(2) };
+        session.reply(Reply::LeasesExpired { consumer: Id(9), tags, cancelled: true });
+        let [command] = &session.take_acks()[..] else { panic!("expected one command") };
+        let Command::Settle { settlements, .. } = Command::decode(command).unwrap().0 else {
+            panic!("expected settlements")
+        };
+        assert_eq!(settlements, [(Tag(1).into(), Settlement::Return)], "the client's ack ends the lease that was sent");
     }
 }
 
