@@ -273,8 +273,9 @@ impl<'a> Pump<'a> {
     }
 
     async fn dead_letter(&mut self, message: &Received, reason: &str) -> Result<(), BridgeWait> {
+        self.source.dead_letter(message, reason).await?;
         tracing::warn!(event = %"bridge_dead_letter", offset = message.offset, reason, "a message cannot cross the bridge");
-        self.source.dead_letter(message, reason).await
+        Ok(())
     }
 }
 

@@ -12,11 +12,12 @@ use restante_proto::bridge::{
 };
 use restante_proto::job::JobState;
 use restante_proto::job::dependencies::{JobRef, JobTarget, OnFailure, Wait};
+use restante_proto::limits::quota::ClusterQuota;
 use restante_proto::messaging::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::messaging::internal::ANONYMOUS;
 use restante_proto::messaging::retention::Bookmark;
 use restante_proto::messaging::sharing::{Address, LastValue, SendOptions, Target, WhenFull};
-use restante_proto::queue::{Nack, QueueSetting, RetrySetting};
+use restante_proto::queue::{LeaseStatus, Nack, QueueSetting, RetrySetting};
 use restante_proto::request::command::{Command, decode_content, encode_content};
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::request::query::{Answer, Query};
@@ -288,6 +289,28 @@ fn redriven_deletion_of_a_last_value_is_still_a_deletion() {
         .unwrap();
     let runs = log.state.backlog(registration, Offset(2), 1, usize::MAX).unwrap();
     assert!(runs[0].deliveries.iter().next().unwrap().history.unwrap().is_cleared);
+}
+
+#[test]
+fn dead_letter_without_room_keeps_its_place_in_the_buffer() {
+    let attempt = |quota| {
+        let mut log = Log::upgraded();
+        log.put(Direction::Outbound, topics());
+        log.submit(Target::Topic("a"), SendOptions::default(), "1");
+        log.submit(Target::Topic("a"), SendOptions::default(), "2");
+        log.operate(Operation::UpdateQuotas(vec![ClusterQuota::StorageBytes(Some(quota))])).unwrap();
+        let Destination { id: registration, inbox, .. } = log.end().clone();
+        let nack = Nack::DeadLetter { reason: "refused ".repeat(30) };
+        let offset = Offset(1);
+        match log.operate(Operation::NackInbox { client: name(END), registration, epoch: inbox.epoch, offset, nack }) {
+            Err(ErrorCode::ShareExceeded(_)) => assert_eq!(log.buffered(), ["1", "2"]),
+            result => assert_eq!(result, Ok(Outcome::Nacked(LeaseStatus::DeadLettered)), "with {quota} bytes"),
+        }
+        log.buffered().len()
+    };
+    // The steps are smaller than the reason, so at some quota only the reason does not fit.
+    let left = Vec::from_iter((1000..10_000).step_by(200).map(attempt));
+    assert!(left.contains(&1) && left.contains(&2), "the quotas must lie on both sides of the limit");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use restante_client::bridge::BufferPolicy;
 use restante_client::bridge::Direction::{Inbound, Outbound};
 use restante_client::bridge::IncidentKind;
-use restante_client::{Error, RetentionOptions, SendError, SendRejection};
+use restante_client::{ClusterQuota, Error, RetentionOptions, SendError, SendRejection};
 
 use super::*;
 use crate::support::wait::eventually;
@@ -93,6 +93,25 @@ async fn message_that_exceeds_a_rejecting_subscriber_is_dead_lettered() {
     edge.publish("t", [1]).await;
     hub.expect("small", [1]).await;
     edge.messages("$bridge/up.inbox.dlq", 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bridge_waits_for_room_for_a_dead_letter() {
+    let (edge, hub) = Site::pair(1).await;
+    edge.bridge("up", Outbound, topics("t"), BridgeTarget::Queue(name("small"))).await;
+    edge.client.publish("t", vec![b'x'; 50_000]).await.unwrap();
+    edge.publish("t", 0..10).await;
+    edge.client.admin().update_quotas(&[ClusterQuota::StorageBytes(Some(20_000))]).await.unwrap();
+    let small = hub.client.queue("small");
+    small.create(QueueOptions::new().max_bytes(10_000)).await.unwrap();
+    let wait = edge.waits("up", BridgeWaitReason::Quota).await;
+    assert!(wait.starts_with("the dead-letter queue of $bridge/up ") && wait.contains("20000 bytes"), "{wait}");
+    assert_eq!(small.info().await.unwrap().stats.held(), 0, "later messages must not overtake it");
+
+    edge.client.admin().update_quotas(&[ClusterQuota::StorageBytes(None)]).await.unwrap();
+    hub.expect("small", 0..10).await;
+    assert_eq!(edge.messages("$bridge/up.inbox.dlq", 1).await.len(), 1);
+    edge.idle("up").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -133,7 +133,7 @@ impl Source for Buffer<'_> {
         match delivery.dead_letter(reason).await {
             // It has expired or was dropped meanwhile.
             Ok(()) | Err(Error::LeaseEnded(_) | Error::Rejected(ErrorCode::NoSuchMessage)) => Ok(()),
-            Err(error) => Err(self.end.wait(error)),
+            Err(error) => Err(self.end.wait_for_dead_letters(&error)),
         }
     }
 }

@@ -7,7 +7,7 @@ use restante_proto::limits::HEADERS_BYTES_MAX;
 use restante_proto::queue::default_dead_letter_queue;
 use restante_proto::{Name, SendRejection};
 
-use super::end::{End, wait_for};
+use super::end::End;
 use crate::side::Received;
 use crate::translate::portable_name;
 
@@ -30,9 +30,7 @@ impl DeadLetters {
             }
             sent => sent,
         };
-        sent.map_err(|error| {
-            wait_for(&format!("the dead-letter queue of {} at {}", self.0.client_name, self.0.place()), &error)
-        })
+        sent.map_err(|error| self.0.wait_for_dead_letters(&error))
     }
 
     async fn send(&self, message: &Received, payload: Bytes, reason: &str) -> Result<(), Error> {

@@ -155,6 +155,11 @@ impl End {
         wait_for(&self.place, &error.into())
     }
 
+    /// The wait that a failure to store a dead letter causes.
+    pub fn wait_for_dead_letters(&self, error: &Error) -> BridgeWait {
+        wait_for(&format!("the dead-letter queue of {} at {}", self.client_name, self.place), error)
+    }
+
     pub fn place(&self) -> &Arc<str> {
         &self.place
     }

@@ -112,7 +112,8 @@ pub enum Operation {
         settings: Vec<RetrySetting>,
     },
     /// Nacks a message in an inbox, and returns [`Outcome::Nacked`]. The message leaves its offset. Unless it is
-    /// dead-lettered, it returns at the end of the inbox under a new one.
+    /// dead-lettered, it returns at the end of the inbox under a new one. A bridge must keep its order, so a dead letter from its
+    /// buffer fails with [`ErrorCode::ShareExceeded`] if there is no room for it, and the message stays.
     NackInbox {
         /// The inbox's client.
         client: Name,

@@ -115,6 +115,7 @@ pub(super) fn nack_inbox(
         return Err(ErrorCode::EpochMismatch { current: inbox.epoch() }.into());
     }
     inbox.log.first(&logs.index.spans, offset, offset)?.ok_or(ErrorCode::NoSuchMessage)?;
+    logs.check_nack(key, offset, nack)?;
     // The nack may come from another connection than that of the consumer, which has prefetched the message.
     emit(Effect::Withdrawn { registration, offset: Offset(offset), dropped: true });
     let status = logs.nack(key, offset, nack, emit)?;

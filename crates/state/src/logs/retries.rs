@@ -6,19 +6,19 @@
 use std::io;
 use std::ops::Range;
 
-use restante_proto::Time;
 use restante_proto::limits::{
     DECLINE_POSTPONE_MS, DECLINING_BUILDS_MAX, ERROR_BYTES_MAX, POSTPONE_MS, SHORT_ERROR_BYTES,
 };
 use restante_proto::queue::{DeadLetter, History, LeaseStatus, Nack, QueueSettings, RetryPolicy};
 use restante_proto::routing::DeathReason;
+use restante_proto::{ErrorCode, Time};
 
 use super::append::Arrival;
 use super::timers::DueTimers;
 use super::work::Logs;
 use crate::catalog::destination::{Role, counted_bytes};
 use crate::entry::budget::Task;
-use crate::entry::context::EffectSink;
+use crate::entry::context::{EffectSink, RequestError};
 use crate::entry::work::Work;
 use crate::index::annotations::{Annotation, DeadJobLink, Declined, Labels, Slot};
 use crate::index::deadline::Deadline;
@@ -30,6 +30,16 @@ use crate::index::store::inconsistent;
 use crate::index::timers::{Timer, TimerKey, TimerKind};
 
 impl Logs<'_> {
+    /// Rejects the dead letter of a bridge if the shares have no room for it. The message then stays at its offset, whereas
+    /// a retry would let later messages overtake it.
+    pub(crate) fn check_nack(&mut self, key: u32, offset: u64, nack: &Nack) -> Result<(), RequestError> {
+        if matches!(nack, Nack::DeadLetter { .. }) && self.catalog.destinations.get(key).bridge().is_some() {
+            let bytes = self.index.bytes_of(&self.message_at(key, offset)?)?;
+            self.catalog.check_dead_letter(key, counted_bytes(1, bytes)).map_err(ErrorCode::from)?;
+        }
+        Ok(())
+    }
+
     /// Applies a nack to a message in an inbox, or to one whose lease has just been removed.
     pub(crate) fn nack(&mut self, key: u32, offset: u64, nack: &Nack, emit: EffectSink<'_>) -> io::Result<LeaseStatus> {
         let found = self.message_at(key, offset)?;
@@ -67,6 +77,12 @@ impl Logs<'_> {
                 return self
                     .fail_by_routing(key, &found, DeathReason::Rejected, emit)
                     .map(|()| LeaseStatus::DeadLettered);
+            }
+            // `check_nack` has admitted it, and storing the reason must not turn it into a retry.
+            Nack::DeadLetter { reason } if self.catalog.destinations.get(key).bridge().is_some() => {
+                self.count_failure(key, offset, Some(reason), true)?;
+                self.note_failure(key, offset)?;
+                return self.dead_letter(key, found, emit).map(|()| LeaseStatus::DeadLettered);
             }
             Nack::DeadLetter { reason } => (self.count_failure(key, offset, Some(reason), true)?, None, true),
         };
@@ -300,7 +316,7 @@ impl Logs<'_> {
 
     /// Whether the shares allow a message of `bytes` bytes to be dead-lettered. If not, it is retried, so it is never lost.
     pub(super) fn can_dead_letter(&mut self, key: u32, bytes: u64) -> bool {
-        self.catalog.admits_dead_letter(key, counted_bytes(1, bytes))
+        self.catalog.check_dead_letter(key, counted_bytes(1, bytes)).is_ok()
     }
 
     /// Moves a message to the dead-letter queue, which takes it even if it is at its own limits.

@@ -64,18 +64,46 @@ impl Budget {
     /// Whether `bytes` may pass from the account `from` into a destination. The receiver may then exceed its share by a
     /// sixteenth, and may always hold a sixteenth of the limit.
     pub(in crate::rules) fn admits_move(&self, model: &Model, from: &Owner, id: Id, bytes: u64) -> bool {
+        self.check_move(model, from, id, bytes).is_ok()
+    }
+
+    /// Like [`Self::admits_move`], but names the limit that refuses the move.
+    pub(in crate::rules) fn check_move(
+        &self,
+        model: &Model,
+        from: &Owner,
+        id: Id,
+        bytes: u64,
+    ) -> Result<(), ShareExceeded> {
         let owner = &model.destinations[&id].account;
         let of_user = self.share(model, owner).map(|limit| (self.used_by(owner), limit));
         let held = of_user.or_else(|| self.share_of_destination(model, from, id)).filter(|_| owner != from);
-        held.zip(self.limit())
-            .is_none_or(|((own, share), limit)| own + bytes <= share.saturating_add(share / 16).max(limit / 16))
+        let Some(((own, share), limit)) = held.zip(self.limit()) else { return Ok(()) };
+        let exceeded = ShareExceeded { resource: None, scope: LimitScope::Owner, limit: share };
+        ensure(own + bytes <= share.saturating_add(share / 16).max(limit / 16), exceeded)
+    }
+
+    /// Checks that `owner` may hold `bytes` more without exceeding a limit by more than a sixteenth.
+    pub(in crate::rules) fn check_reserve(
+        &self,
+        model: &Model,
+        owner: &Owner,
+        bytes: u64,
+    ) -> Result<(), ShareExceeded> {
+        let limits = [
+            self.of_cluster.map(|(scope, limit)| (scope, self.used(), limit)),
+            self.quota.map(|limit| (LimitScope::Namespace, self.used(), limit)),
+            self.share(model, owner).map(|limit| (LimitScope::User, self.used_by(owner), limit)),
+        ];
+        limits.into_iter().flatten().try_for_each(|(scope, used, limit)| {
+            let exceeded = ShareExceeded { resource: self.resource, scope, limit };
+            ensure(used + bytes <= limit.saturating_add(limit / 16), exceeded)
+        })
     }
 
     /// Adds `bytes` to what `owner` holds, if that exceeds no limit by more than a sixteenth.
     pub(in crate::rules) fn claim_with_reserve(&mut self, model: &Model, owner: &Owner, bytes: u64) -> bool {
-        let limits = [(self.used(), self.limit()), (self.used_by(owner), self.share(model, owner))];
-        let fits =
-            limits.into_iter().all(|(used, limit)| limit.is_none_or(|it| used + bytes <= it.saturating_add(it / 16)));
+        let fits = self.check_reserve(model, owner, bytes).is_ok();
         self.held.extend(fits.then(|| (owner.clone(), bytes)));
         fits
     }

@@ -186,10 +186,14 @@ impl Model {
         nack: &Nack,
     ) -> Result<Outcome, ErrorCode> {
         let client = self.find(call.namespace(), Role::Client, name).filter(|client| client.id == id);
-        let Destination { inbox, messages, .. } =
+        let Destination { inbox, messages, bridge, .. } =
             self.usable_inbox(&call.actor, client.ok_or(ErrorCode::RegistrationEnded)?)?;
         ensure(epoch == inbox.epoch, ErrorCode::EpochMismatch { current: inbox.epoch })?;
         ensure(messages.contains_key(&offset), ErrorCode::NoSuchMessage)?;
+        // A bridge keeps its order, so a dead letter without room is rejected instead of retried.
+        if bridge.is_some() && matches!(nack, Nack::DeadLetter { .. }) {
+            self.check_dead_letter(id, &messages[&offset])?;
+        }
         self.emit(Event::Withdrawn { place: self.place(id), offset, cause: Removal::Nacked });
         let status = self.nack(id, offset, nack);
         self.destinations[&id].inbox.last_seen = self.now.elapsed;

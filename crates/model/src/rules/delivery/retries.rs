@@ -1,5 +1,6 @@
 //! Failed attempts, backoff, dead letters and redrives, in queues and inboxes alike.
 
+use restante_proto::limits::usage::ShareExceeded;
 use restante_proto::queue::{DeadLetter, History, LeaseStatus, Nack, RetryPolicy, RetrySetting};
 use restante_proto::request::operation::Outcome;
 use restante_proto::routing::DeathReason;
@@ -66,6 +67,11 @@ impl Model {
                 self.fail_attempt(id, offset, Some(reason));
                 if self.destinations[&id].routes_dead_letters() {
                     self.fail_by_routing(id, offset, DeathReason::Rejected);
+                    return LeaseStatus::DeadLettered;
+                }
+                // `nack_inbox` has checked the shares for it.
+                if self.destinations[&id].bridge.is_some() {
+                    self.dead_letter(id, offset);
                     return LeaseStatus::DeadLettered;
                 }
                 self.retry_or_dead_letter(id, offset, true, None)
@@ -279,13 +285,17 @@ impl Model {
 
     /// A dead letter must fit the share of the queue's owner, and so must a new queue. Otherwise the message is retried.
     pub(in crate::rules) fn can_dead_letter(&self, id: Id, stored: &Stored) -> bool {
+        self.check_dead_letter(id, stored).is_ok()
+    }
+
+    /// Like [`Self::can_dead_letter`], but names the limit that refuses the dead letter.
+    pub(in crate::rules) fn check_dead_letter(&self, id: Id, stored: &Stored) -> Result<(), ShareExceeded> {
         let origin = &self.destinations[&id];
+        let Some(budget) = self.budget(origin.namespace, None) else { return Ok(()) };
         match self.queue(origin.namespace, &self.dead_letter_queue(origin)) {
-            _ if origin.routes_dead_letters() => true,
-            Ok(target) => self.admits_move(id, target.id, stored.message.cost()),
-            Err(_) => self
-                .budget(origin.namespace, None)
-                .is_none_or(|mut it| it.claim_with_reserve(self, &origin.account, limits::DESTINATION_COST_BYTES)),
+            _ if origin.routes_dead_letters() => Ok(()),
+            Ok(target) => budget.check_move(self, &origin.account, target.id, stored.message.cost()),
+            Err(_) => budget.check_reserve(self, &origin.account, limits::DESTINATION_COST_BYTES),
         }
     }
 

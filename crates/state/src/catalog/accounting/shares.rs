@@ -124,21 +124,42 @@ impl Budget {
     /// Whether `bytes` that are charged to `from` may move into the destination at `key`. A move stores nothing new, so
     /// only the receiver's share limits it. That has a reserve, and is at least a sixteenth of the namespace's limit.
     pub fn admits_move(&self, catalog: &Catalog, from: Principal, key: u32, bytes: u64) -> bool {
+        self.check_move(catalog, from, key, bytes).is_ok()
+    }
+
+    /// Like [`Self::admits_move`], but names the limit that refuses the move.
+    fn check_move(&self, catalog: &Catalog, from: Principal, key: u32, bytes: u64) -> Result<(), ShareExceeded> {
         let owner = catalog.destinations.get(key).account;
+        if owner == from || self.is_ample_for(bytes) {
+            return Ok(());
+        }
         let floor = self.limit().unwrap_or(u64::MAX) / 16;
-        let fits = |(own, limit): (u64, u64)| own.saturating_add(bytes) <= with_reserve(limit).max(floor);
-        owner == from
-            || self.is_ample_for(bytes)
-            || self.share_of(catalog, owner).or_else(|| self.share_of_destination(catalog, from, key)).is_none_or(fits)
+        match self.share_of(catalog, owner).or_else(|| self.share_of_destination(catalog, from, key)) {
+            Some((own, limit)) if own.saturating_add(bytes) > with_reserve(limit).max(floor) => {
+                Err(ShareExceeded { resource: None, scope: LimitScope::Owner, limit })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that `owner` may hold `amount` more without exceeding a limit by more than a sixteenth.
+    fn check_reserve(&self, catalog: &Catalog, owner: Principal, amount: u64) -> Result<(), ShareExceeded> {
+        if self.is_ample_for(amount) {
+            return Ok(());
+        }
+        let check = |scope, (used, limit): (u64, u64)| match used.saturating_add(amount) <= with_reserve(limit) {
+            true => Ok(()),
+            false => Err(ShareExceeded { resource: self.resource, scope, limit }),
+        };
+        self.of_cluster.map_or(Ok(()), |(scope, limit)| check(scope, (self.used, limit)))?;
+        self.quota.map_or(Ok(()), |limit| check(LimitScope::Namespace, (self.used, limit)))?;
+        self.share_of(catalog, owner).map_or(Ok(()), |held| check(LimitScope::User, held))
     }
 
     /// Claims `bytes` for something that cannot be rejected, unless that exceeds a limit by more than a sixteenth. A
     /// share with this reserve still leaves space for the others.
     pub fn claim_with_reserve(&mut self, catalog: &Catalog, owner: Principal, bytes: u64) -> bool {
-        let fits = |(used, limit): (u64, u64)| used.saturating_add(bytes) <= with_reserve(limit);
-        let is_admitted = self.is_ample_for(bytes)
-            || (self.limit().is_none_or(|limit| fits((self.used, limit)))
-                && self.share_of(catalog, owner).is_none_or(fits));
+        let is_admitted = self.check_reserve(catalog, owner, bytes).is_ok();
         if is_admitted {
             self.used = self.used.saturating_add(bytes);
             *self.claimed.entry(owner).or_default() += bytes;
@@ -221,20 +242,21 @@ impl Catalog {
         self.budget(namespace, None).is_none_or(|budget| budget.admits_move(self, owner, to, bytes))
     }
 
-    /// Whether the destination at `key` may dead-letter a message that counts `bytes`. If its dead-letter queue is missing,
-    /// that must fit the reserves of its owner.
-    pub(crate) fn admits_dead_letter(&mut self, key: u32, bytes: u64) -> bool {
+    /// Checks that the destination at `key` may dead-letter a message that counts `bytes`. If its dead-letter queue is
+    /// missing, that must fit the reserves of its owner.
+    pub(crate) fn check_dead_letter(&mut self, key: u32, bytes: u64) -> Result<(), ShareExceeded> {
         let origin = self.destinations.get(key);
         if origin.routes_dead_letters() {
-            return true;
+            return Ok(());
         }
         let namespace = origin.namespace;
         let owner = origin.account;
         match self.destinations.queue_key(namespace, &self.dead_letter_queue(origin)) {
-            Some(target) => self.admits_move(key, target, bytes),
+            Some(target) => self.budget(namespace, None).map_or(Ok(()), |it| it.check_move(self, owner, target, bytes)),
             None => {
-                [(Some(Resource::Queues), 1), (None, DESTINATION_COST_BYTES)].into_iter().all(|(resource, amount)| {
-                    self.budget(namespace, resource).is_none_or(|mut it| it.claim_with_reserve(self, owner, amount))
+                let needs = [(Some(Resource::Queues), 1), (None, DESTINATION_COST_BYTES)];
+                needs.into_iter().try_for_each(|(resource, amount)| {
+                    self.budget(namespace, resource).map_or(Ok(()), |it| it.check_reserve(self, owner, amount))
                 })
             }
         }
