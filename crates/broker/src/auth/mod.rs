@@ -257,13 +257,19 @@ pub(crate) async fn renew_claims(node: &Node, actor: &Actor) {
     }
 }
 
+/// Waits for `step`, which needs a leader. The wait ends when this server stops serving, so that the client can fail over.
 async fn wait_for_leader(node: &Node, step: impl Future<Output = ()>) -> Result<(), RequestError> {
-    let unavailable = node.registry.lock().unavailable.clone();
-    match unavailable {
-        Some(reason) => Err(RequestError::Unavailable(reason)),
-        None => {
-            node.replica.within(CATCH_UP_TIMEOUT, step).await.or(Err(RequestError::Unavailable(ErrorCode::NoLeader)))
+    let stopped = node.registry.stopped_serving.notified();
+    let unavailable = || node.registry.lock().unavailable.clone();
+    if let Some(reason) = unavailable() {
+        return Err(RequestError::Unavailable(reason));
+    }
+    tokio::select! {
+        biased;
+        result = node.replica.within(CATCH_UP_TIMEOUT, step) => {
+            result.or(Err(RequestError::Unavailable(ErrorCode::NoLeader)))
         }
+        () = stopped => Err(RequestError::Unavailable(unavailable().unwrap_or(ErrorCode::NoLeader))),
     }
 }
 

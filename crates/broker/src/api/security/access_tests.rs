@@ -169,6 +169,17 @@ impl Connection {
 const DENIED: SendOutcome = SendOutcome::Rejected(SendRejection::PermissionDenied);
 
 #[tokio::test(start_paused = true)]
+async fn login_stops_waiting_for_the_leader_when_the_server_stops_serving() {
+    let server = start().await;
+    // An unknown token is rejected only after a read barrier.
+    let mut login = Box::pin(server.broker.authenticate(presenting(Credentials::Token(new_token()))));
+    assert!(futures::poll!(&mut login).is_pending());
+    server.session().node.registry.set_unavailable(Some(ErrorCode::NoLeader));
+    let result = futures::poll!(&mut login).map(Result::err);
+    assert_eq!(result, std::task::Poll::Ready(Some(RequestError::Unavailable(ErrorCode::NoLeader))));
+}
+
+#[tokio::test(start_paused = true)]
 async fn not_even_an_administrator_can_submit_the_commands_of_servers() {
     let server = start().await;
     let user = name("admin");
