@@ -275,6 +275,41 @@ fn changed_grace_period_still_excludes_an_outage() {
 }
 
 #[test]
+fn job_that_starts_while_its_queue_has_no_timeout_still_excludes_an_outage() {
+    let level = FeatureLevel::SUPPORTED;
+    let timeout =
+        |millis| Operation::CreateQueue { queue: name("jobs"), settings: vec![QueueSetting::JobTimeoutMs(millis)] };
+    let source = ConsumerSource::Queue {
+        lease_ms: None,
+        reports_starts: true,
+        shares_process: false,
+        confirms_stops: true,
+        label: ConsumerLabel::default(),
+    };
+    let producer = Id::at(2, 0);
+    let consumer = Id::at(2, 2);
+    let to = Target::Queue("jobs");
+    let options = SendOptions::default();
+    let upgrade = [Command::DeclareFeatureLevel { supported: level }, Command::RaiseFeatureLevel { level }];
+    let lease = [
+        samples::open_producer(1, "anonymous"),
+        timeout(Some(1000)).command(2),
+        Attach::new(3, "jobs", source, Transport::Push("a"), 1).at(Epoch(0)),
+        Command::SendWithOptions { producer, sequence: Sequence(1), confirmed: Sequence(0), to, options },
+    ];
+    let report = Command::Settle { request_id: 5, consumer, started: Tag(1), settlements: Vec::new(), prefetch: None };
+    let start = [timeout(None).command(4), report];
+    let change = [timeout(Some(35)).command(6)];
+    let entries = [&upgrade[..], &lease, &[], &start, &change, &[Command::Tick], &[Command::Tick]];
+    let is_stopped = |count: usize| {
+        let (_, model) = check_entries(entries[..count].iter().copied());
+        model.consumers[&consumer].leases[&Tag(1)].is_cancelled
+    };
+    // The lease is 40 and then 50 ms old, of which the outage took 10.
+    assert_eq!([6, 7].map(is_stopped), [false, true]);
+}
+
+#[test]
 fn receipt_that_an_unsubscribe_causes_is_not_a_copy() {
     let level = FeatureLevel::SESSIONS;
     let session = Id::at(3, 0);

@@ -112,11 +112,15 @@ impl Model {
         }
     }
 
-    /// The timeout of a job counts from the report of its start. If the queue has no timeout then, it counts from the lease.
+    /// The timeout of a job counts from the report of its start. If the queue has no timeout then, it counts from the lease,
+    /// without the outages that were left out of it before.
     pub(super) fn start_timeouts(&mut self, id: ConsumerId, started: Tag) {
+        if self.job_timeout_ms(id).is_none() {
+            return;
+        }
         let consumer = self.consumers[&id].clone();
         for tag in consumer.leases.keys().filter(|tag| **tag > consumer.started && **tag <= started) {
-            self.consumers[&id].leases[tag].timed_from = self.job_timeout_ms(id).map(|_| self.now.elapsed);
+            self.consumers[&id].leases[tag].timed_from = Some(self.now.elapsed);
         }
     }
 
