@@ -305,7 +305,7 @@ fn job_that_starts_while_its_queue_has_no_timeout_still_excludes_an_outage() {
         let (_, model) = check_entries(entries[..count].iter().copied());
         model.consumers[&consumer].leases[&Tag(1)].is_cancelled
     };
-    // The lease is 40 and then 50 ms old, of which the outage took 10.
+    // Without the 10 ms of the outage, the job has run for 30 ms at entry 6 and for 40 ms at entry 7. Its timeout is 35 ms.
     assert_eq!([6, 7].map(is_stopped), [false, true]);
 }
 

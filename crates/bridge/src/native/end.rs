@@ -155,7 +155,7 @@ impl End {
         wait_for(&self.place, &error.into())
     }
 
-    /// The wait that a failure to store a dead letter causes.
+    /// Converts an error from writing to the dead-letter queue into the status that says why the bridge is waiting.
     pub fn wait_for_dead_letters(&self, error: &Error) -> BridgeWait {
         wait_for(&format!("the dead-letter queue of {} at {}", self.client_name, self.place), error)
     }

@@ -30,8 +30,8 @@ use crate::index::store::inconsistent;
 use crate::index::timers::{Timer, TimerKey, TimerKind};
 
 impl Logs<'_> {
-    /// Rejects the dead letter of a bridge if the shares have no room for it. The message then stays at its offset, whereas
-    /// a retry would let later messages overtake it.
+    /// Rejects a bridge's request to dead-letter a message if that would exceed a quota. The message then stays at its offset.
+    /// Retrying it, as other inboxes do, would let later messages overtake it.
     pub(crate) fn check_nack(&mut self, key: u32, offset: u64, nack: &Nack) -> Result<(), RequestError> {
         if matches!(nack, Nack::DeadLetter { .. }) && self.catalog.destinations.get(key).bridge().is_some() {
             let bytes = self.index.bytes_of(&self.message_at(key, offset)?)?;
