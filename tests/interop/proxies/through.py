@@ -1,8 +1,8 @@
 """Uses a cluster through each proxy, while its servers are drained and killed."""
 
+import asyncio
 import contextlib
 import csv
-import itertools
 import json
 import os
 import queue
@@ -23,8 +23,8 @@ import httpx
 import paho.mqtt.client as mqtt
 from harness import wait_until
 from httpx_sse import connect_sse
+from websockets.asyncio.client import connect
 from websockets.exceptions import InvalidStatus
-from websockets.sync.client import connect
 
 WORK = Path(sys.argv.pop())
 BEARER = {"Authorization": f"Bearer {os.environ['RESTANTE_TOKEN']}"}
@@ -129,6 +129,19 @@ def streams_a_message(proxy, client):
         return any(event.event == "message" and event.json()["payload"] == payload for event in events)
 
 
+async def first_payload(url, tls):
+    """Returns the payload of a WebSocket's first message, or None if a problem arrives first.
+
+    This uses the asyncio client of websockets 17.4. The threading client reads and writes one TLS socket from two threads,
+    and occasionally never sends its opening request, also to an nginx that has no upstream.
+    """
+    async with asyncio.timeout(TIMEOUT), connect(url, ssl=tls, proxy=None, open_timeout=TIMEOUT) as connection:
+        while True:
+            frame = json.loads(await connection.recv())
+            if frame["type"] in ("message", "problem"):
+                return frame.get("payload")
+
+
 def receives_own_publish(proxy, transport, address):
     """Whether an MQTT client receives what it has published. It reconnects and resends by itself."""
     name = uuid.uuid4().hex
@@ -209,9 +222,8 @@ class Through(unittest.TestCase):
         def receive():
             ticket = proxy.call("POST", "/v1/auth/tickets").json()["ticket"]
             url = f"{proxy.origin.replace('https', 'wss')}/mq{client}/inbox/socket?attach=true&ticket={ticket}"
-            with contextlib.suppress(InvalidStatus), connect(url, ssl=proxy.tls, proxy=None, open_timeout=TIMEOUT) as connection:
-                frames = (json.loads(connection.recv(TIMEOUT)) for _ in itertools.count())
-                return next(frame for frame in frames if frame["type"] in ("message", "problem")).get("payload")
+            with contextlib.suppress(InvalidStatus):
+                return asyncio.run(first_payload(url, proxy.tls))
 
         self.assertEqual(wait_until("a message arrives", receive), "hello")
 
