@@ -305,7 +305,8 @@ fn job_that_starts_while_its_queue_has_no_timeout_still_excludes_an_outage() {
         let (_, model) = check_entries(entries[..count].iter().copied());
         model.consumers[&consumer].leases[&Tag(1)].is_cancelled
     };
-    // Without the 10 ms of the outage, the job has run for 30 ms at entry 6 and for 40 ms at entry 7. Its timeout is 35 ms.
+    // The cluster's outage of 10 ms does not count toward the job's timeout of 35 ms. So the job has run for 30 ms at log
+    // entry 6, and times out at entry 7 with 40 ms.
     assert_eq!([6, 7].map(is_stopped), [false, true]);
 }
 

@@ -284,7 +284,8 @@ fn ack_of_a_former_member_precedes_the_end_of_its_connection() {
 
 #[test]
 fn stopped_lease_is_returned_if_a_later_message_has_overtaken_its_claim() {
-    // A job at QoS 2 is first moved into the session's inbox (claimed). With a Receive Maximum of 1, that has not been requested yet.
+    // Before a QoS 2 job is sent, a claim command moves it from its queue into the session's inbox. The test covers a claim
+    // that still waits because only one message may be in flight, and one that was submitted but has no reply yet.
     for (window, claims) in [(1, 0), (8, 1)] {
         let mut session = session();
         let request_id = join_group(&mut session);

@@ -31,7 +31,7 @@ use crate::index::timers::{Timer, TimerKey, TimerKind};
 
 impl Logs<'_> {
     /// Rejects a bridge's request to dead-letter a message if that would exceed a quota. The message then stays at its offset.
-    /// Retrying it, as other inboxes do, would let later messages overtake it.
+    /// An ordinary client's message is appended to its inbox again in this case, but a bridge must forward messages in order.
     pub(crate) fn check_nack(&mut self, key: u32, offset: u64, nack: &Nack) -> Result<(), RequestError> {
         if matches!(nack, Nack::DeadLetter { .. }) && self.catalog.destinations.get(key).bridge().is_some() {
             let bytes = self.index.bytes_of(&self.message_at(key, offset)?)?;
