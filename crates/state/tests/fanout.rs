@@ -8,8 +8,11 @@ use restante_proto::request::operation::Outcome;
 use restante_proto::request::samples;
 use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::wire::client::SendFailure;
-use restante_proto::{ErrorCode, NamespaceId, Origin, ProducerId, Quotas, SendOutcome, SendRejection, Sequence, Time};
-use restante_state::{Change, Effect, Response, StateMachine};
+use restante_proto::wire::peer::InitialSettings;
+use restante_proto::{
+    ErrorCode, FeatureLevel, NamespaceId, Origin, ProducerId, Quotas, SendOutcome, SendRejection, Sequence, Time,
+};
+use restante_state::{Change, Effect, Response, StateMachine, WorkBudget};
 
 const CONTENT: [u8; 1001] = [0; 1001];
 
@@ -26,7 +29,10 @@ impl Cluster {
     }
 
     fn new() -> Self {
-        let mut cluster = Self { state: StateMachine::new(), frames: BytesMut::new(), commands: 0 };
+        let mut state = StateMachine::new();
+        let settings = InitialSettings { feature_level: FeatureLevel::SUPPORTED, ..InitialSettings::default() };
+        state.bootstrap([(1, "a".parse().expect("a name"), "a:1".to_owned())].into_iter(), Some(settings));
+        let mut cluster = Self { state, frames: BytesMut::new(), commands: 0 };
         cluster.put(&samples::set_quotas(cluster.new_id(), Quotas::default()), b"");
         cluster
     }
@@ -109,14 +115,16 @@ fn results(effects: &[Effect]) -> Vec<Result<SendOutcome, SendFailure>> {
 fn large_topic_stores_payload_once_and_entry_fanout_is_bounded() {
     const SUBSCRIBERS: usize = 10_000;
     let (mut cluster, producer) = Cluster::with_subscribers(SUBSCRIBERS);
-    let fit = limits::FANOUT_ENTRY_MAX / SUBSCRIBERS;
-    for sequence in 1..=fit as u64 + 2 {
+    // Each subscriber takes half a unit, and an entry has four steps for fan-out. The publish that spends them is still sent.
+    let most = (4 * WorkBudget::STEP as usize).div_ceil(SUBSCRIBERS / 2);
+    for sequence in 1..=most as u64 + 2 {
         cluster.send(producer, sequence, Target::Topic("all"));
     }
     let effects = cluster.apply();
     let reached = Ok(SendOutcome::Reached { inboxes: SUBSCRIBERS as u32, full: 0 });
     let results = results(&effects);
-    assert!(results[..fit].iter().all(|result| *result == reached), "{results:?}");
+    let fit = results.iter().take_while(|result| **result == reached).count();
+    assert!((2..=most).contains(&fit), "{results:?}");
     assert_eq!(results[fit], Err(SendFailure::Unavailable(ErrorCode::Busy)));
     assert_eq!(
         results[fit + 1],
