@@ -1,5 +1,7 @@
 //! `restante consume` and `restante peek`.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use restante_client::{Client, Consumer, Cursor, Delivery};
 use restante_http::json;
@@ -23,6 +25,8 @@ pub const PRINT_BYTES: usize = 16 << 10;
 ///
 /// Each message is acked after it is printed, which removes it from the inbox. An inbox has one consumer at a time: a
 /// new consumer fences the previous one. Ctrl-C detaches cleanly.
+///
+/// Every byte of a payload is printed. One that is binary or has control characters is marked `(base64)` or `(escaped)`.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -227,7 +231,8 @@ impl<'a> MessageView<'a> {
     fn text(&self) -> String {
         let offset = self.delivery.offset.0;
         let Some(DeliveryReceipt { producer, sequence, outcome }) = self.delivery.receipt else {
-            return format!("{offset:>6}  {}{}", self.summary(), self.failures());
+            let (encoding, payload) = whole_payload(self.payload);
+            return format!("{offset:>6}  {}{}", self.describe(encoding, &payload), self.failures());
         };
         let DeliveryOutcome { acked, ended, expired, dropped, dead_lettered } = outcome;
         let mut text = format!("{offset:>6}  receipt for sequence {sequence} of producer {producer}: {acked} acked");
@@ -241,8 +246,12 @@ impl<'a> MessageView<'a> {
         text
     }
 
-    /// Formats the sender, the headers and the payload.
+    /// Formats the sender, the headers and the payload for a listing, which gives only the size of binary data.
     pub fn summary(&self) -> String {
+        self.describe("", &payload_text(self.payload))
+    }
+
+    fn describe(&self, encoding: &str, payload: &str) -> String {
         let client::Delivery { from, topic, priority, redelivered, .. } = &self.delivery;
         let topic = topic.as_ref().map_or(String::new(), |topic| format!(" on {topic}"));
         let priority = if *priority > 0 { format!(" (priority {priority})") } else { String::new() };
@@ -251,7 +260,7 @@ impl<'a> MessageView<'a> {
         for (name, value) in self.headers {
             headers.push_str(&format!(" [{}={}]", printable(name), printable(value)));
         }
-        format!("{from}{topic}{priority}{redelivered}:{headers} {}", payload_text(self.payload))
+        format!("{from}{topic}{priority}{redelivered}{encoding}:{headers} {payload}")
     }
 
     /// Formats why the message was dead-lettered and why its last attempt failed, each as a further line.
@@ -276,6 +285,18 @@ impl<'a> MessageView<'a> {
             text.push_str(&format!("\n        {when}: {}", printable(error)));
         }
         text
+    }
+}
+
+/// Formats a payload so that its bytes can be recovered, because an ack may remove the only other copy. Returns the mark of the
+/// encoding, and the text. The mark precedes the payload's place in the line, so no payload can imitate it.
+fn whole_payload(payload: &[u8]) -> (&'static str, String) {
+    let is_hidden = |c: char| c.is_control() && !matches!(c, '\n' | '\t');
+    match str::from_utf8(payload) {
+        Ok(text) if text.contains(is_hidden) => (" (escaped)", format!("{text:?}")),
+        Ok(text) if let Some(lines) = text.strip_suffix('\n') => (" (final newline)", printable(lines)),
+        Ok(text) => ("", printable(text)),
+        Err(_) => (" (base64)", STANDARD.encode(payload)),
     }
 }
 
@@ -306,7 +327,7 @@ mod tests {
 
     #[test]
     fn text_is_one_line_and_marks_redeliveries() {
-        assert_eq!(sample(b"hello\n", false).text(), "    12  alice: hello");
+        assert_eq!(sample(b"hello", false).text(), "    12  alice: hello");
         assert_eq!(sample(b"hello", true).text(), "    12  alice (redelivered): hello");
         let mut message = sample(b"hello", false);
         message.delivery.topic = Name::topic("orders").ok();
@@ -314,6 +335,20 @@ mod tests {
         let outcome = DeliveryOutcome { acked: 1, ..DeliveryOutcome::default() };
         message.delivery.receipt = Some(DeliveryReceipt { producer: Id(7), sequence: Sequence(3), outcome });
         assert_eq!(message.text(), "    12  receipt for sequence 3 of producer 7: 1 acked");
+    }
+
+    #[test]
+    fn text_has_every_byte_of_the_payload() {
+        for (payload, shown) in [
+            (&b"\xff\x00a"[..], "alice (base64): /wBh"),
+            (b"/wBh", "alice: /wBh"),
+            ("grün\x1b[31m\r".as_bytes(), r#"alice (escaped): "grün\u{1b}[31m\r""#),
+            (br#""\u{1b}""#, r#"alice: "\u{1b}""#),
+            (b"line\n", "alice (final newline): line"),
+            (b"two\n\tlines", "alice: two\n    \tlines"),
+        ] {
+            assert_eq!(sample(payload, false).text(), format!("    12  {shown}"));
+        }
     }
 
     #[test]
