@@ -88,7 +88,12 @@ impl Model {
                 .values()
                 .map(|it| it.message.cost() - restante_proto::limits::MESSAGE_OVERHEAD_BYTES)
                 .sum(),
-            age_ms: of.messages.values().next().map_or(0, |it| self.now.elapsed.0.saturating_sub(it.entered_at.0)),
+            age_ms: of
+                .messages
+                .values()
+                .next()
+                .filter(|_| self.is_before_0_5())
+                .map(|it| self.now.elapsed.0.saturating_sub(it.entered_at.0)),
             has_consumer: !self.subscribed(of.id).is_empty(),
         };
         let used = self.used(of.id);

@@ -8,6 +8,7 @@ mod destinations;
 mod entries;
 mod jobs;
 mod mqtt;
+mod previous;
 mod requests;
 mod sending;
 mod timers;

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 use restante_proto::{Id, NamespaceId, Offset};
 
-use crate::state::{Rest, later};
+use crate::state::Rest;
 use crate::{Deadline, Event, Model, Position, Work, WorkReport, WorkReports};
 
 /// The shipped budget of an entry without commands, in rows.
@@ -191,8 +191,7 @@ impl Model {
         let is_stopped = self.stops_at(Work::Leasing, self.log_of(id), (0, offset.0, 0));
         if is_stopped || self.entry.work.is_behind {
             let of = &self.destinations[&id];
-            let oldest = of.oldest().zip(of.queue.settings.ttl_ms);
-            let is_due = oldest.is_some_and(|((_, entered_at), ttl_ms)| later(entered_at, ttl_ms) <= self.now.elapsed)
+            let is_due = of.age_deadlines().iter().any(|(_, at)| *at <= self.now.elapsed)
                 || of.messages[&offset].expires().is_some_and(|deadline| deadline.is_due(self.now));
             self.require(is_stopped || !is_due, "an expired message is not leased");
             self.require(is_due || !is_stopped, "a queue stops leasing only for an expired message");

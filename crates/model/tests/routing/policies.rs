@@ -95,6 +95,50 @@ fn dry_run_counts_what_a_limit_would_discard() {
     assert_eq!(log.payloads("jobs"), ["c"]);
 }
 
+#[test]
+fn ttl_of_a_policy_spares_the_messages_that_a_queue_holds() {
+    let mut log = Log::new();
+    let connection = log.connect();
+    log.declare_queue("jobs", &[]);
+    let send = |log: &mut Log, payload| {
+        log.send(connection, Target::Queue("jobs"), SendOptions::default(), &[], payload).unwrap();
+    };
+    send(&mut log, "old");
+    log.wait(5000);
+    let short = ttl_policy("short", "", 0, 1000);
+    let query =
+        RoutingQuery::PolicyEffects { name: name("short"), policy: Some(short.clone().into()), after: None, limit: 9 };
+    let RoutingAnswer::PolicyEffects(effects, false) = log.query(query) else { panic!("one page") };
+    assert_eq!(effects[0].removed, 0);
+    set(&mut log, short);
+    send(&mut log, "new");
+    log.restart();
+    assert_eq!(log.payloads("jobs"), ["old", "new"]);
+    log.wait(1000);
+    assert_eq!(log.payloads("jobs"), ["old"], "a later message expires behind it");
+
+    set(&mut log, ttl_policy("short", "", 0, 2000));
+    log.wait(5000);
+    assert_eq!(log.payloads("jobs"), ["old"]);
+    let overrides = arguments(&[("x-message-ttl", Value::Integer(700))]);
+    log.change(None, RoutingChange::OverrideArguments { name: name("jobs"), overrides }).unwrap();
+    assert!(log.payloads("jobs").is_empty(), "a TTL that is set on the queue itself applies to all");
+}
+
+#[test]
+fn spared_message_keeps_the_ttl_that_it_had() {
+    let mut log = Log::new();
+    let connection = log.connect();
+    log.declare_queue("jobs", &[("x-message-ttl", Value::Integer(5000))]);
+    log.send(connection, Target::Queue("jobs"), SendOptions::default(), &[], "old").unwrap();
+    set(&mut log, ttl_policy("short", "", 0, 1000));
+    set(&mut log, ttl_policy("short", "", 0, 100));
+    log.wait(4000);
+    assert_eq!(log.payloads("jobs"), ["old"]);
+    log.wait(1000);
+    assert!(log.payloads("jobs").is_empty());
+}
+
 fn publish_later(log: &mut Log, by: ConnectionId, delay: &str, payload: &str) {
     let headers = [(DELAY, delay), (EXCHANGE, "later"), (ROUTING_KEY, "eu")];
     log.send(by, Target::Exchange("later"), SendOptions::default(), &headers, payload).unwrap();

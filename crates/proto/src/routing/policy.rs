@@ -286,8 +286,8 @@ pub struct Backlog {
     pub messages: u64,
     /// The bytes that count against its length limit, or more.
     pub bytes: u64,
-    /// The age of the first one in milliseconds, or 0.
-    pub age_ms: u64,
+    /// The age in milliseconds of the first one, if a new TTL would apply to it. It does only below feature level 5.
+    pub age_ms: Option<u64>,
     /// Whether it has a consumer.
     pub has_consumer: bool,
 }
@@ -307,7 +307,7 @@ impl PolicyEffect {
             Some(&Value::Integer(limit @ 0..)) => limit as u64,
             _ => u64::MAX,
         };
-        let mut removed = if backlog.age_ms >= limit("x-message-ttl") { backlog.messages } else { 0 };
+        let mut removed = if backlog.age_ms >= Some(limit("x-message-ttl")) { backlog.messages } else { 0 };
         if after.get("x-overflow").is_none_or(|it| it.as_text() == Some("drop-head")) {
             removed = removed.max(backlog.ready.saturating_sub(limit("x-max-length")));
             removed = removed.max(if backlog.bytes > limit("x-max-length-bytes") { backlog.ready } else { 0 });

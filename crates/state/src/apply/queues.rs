@@ -97,6 +97,7 @@ pub(super) fn replace_settings(
     logs.catalog.touch_destination(key);
     logs.catalog.destinations.change_policy(key, |details| {
         if let Some(queue) = &mut details.queue {
+            queue.spared.take_if(|_| settings.ttl_ms != old.ttl_ms);
             queue.settings = settings;
         }
     });

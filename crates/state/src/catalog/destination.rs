@@ -339,6 +339,20 @@ impl Destination {
         Ok(index.run_of(found)?.visible_at)
     }
 
+    /// The milliseconds after which the TTL of a queue, or the age limit of a retained topic, removes the message at `offset`.
+    pub(crate) fn max_age_at(&self, offset: u64) -> Option<u64> {
+        let Some(queue) = self.queue() else { return self.topic()?.retention.max_age_ms };
+        match queue.spared.filter(|spared| offset <= spared.up_to) {
+            Some(spared) => longer_ttl(spared.ttl_ms, queue.settings.ttl_ms),
+            None => queue.settings.ttl_ms,
+        }
+    }
+
+    /// The offset of the last [spared](Spared) message, or 0.
+    pub(crate) fn spared_up_to(&self) -> u64 {
+        self.queue().and_then(|queue| queue.spared).map_or(0, |spared| spared.up_to)
+    }
+
     /// The offset after which a read from `start` begins.
     pub(crate) fn resolve_start(&self, index: &Index, start: Start) -> Result<u64, RequestError> {
         let Destination { id, inbox, .. } = self;
@@ -459,6 +473,9 @@ pub(crate) struct Queue {
     pub cancelled: CancelledJobs,
     #[serde(default, with = "restante_proto::release::v0_4")]
     pub policy: Option<Box<restante_proto::routing::AppliedPolicy>>,
+    /// Set once a policy has shortened its TTL, until that is changed in another way.
+    #[serde(default, with = "restante_proto::release::v0_5")]
+    pub spared: Option<Spared>,
     /// The offsets that are leased, and their number. Both are derived from the consumers.
     #[serde(skip)]
     pub leased: RangeSet<u64>,
@@ -467,6 +484,19 @@ pub(crate) struct Queue {
     /// Every message below this offset is leased. It shortens searches and has no influence on their results.
     #[serde(skip)]
     pub unleased_from: u64,
+}
+
+/// The messages that a queue held when a policy shortened its TTL. They keep the TTL that they had.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Spared {
+    /// The offset of the last one.
+    pub up_to: u64,
+    pub ttl_ms: Option<u64>,
+}
+
+/// The longer of two TTLs, where `None` is no limit.
+pub(crate) fn longer_ttl(a: Option<u64>, b: Option<u64>) -> Option<u64> {
+    a.zip(b).map(|(a, b)| a.max(b))
 }
 
 /// The cancelled jobs that a queue keeps for a retry.

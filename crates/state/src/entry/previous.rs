@@ -13,11 +13,16 @@ use restante_proto::FeatureLevel;
 pub(crate) struct Rules {
     is_0_2: bool,
     is_before_0_4: bool,
+    is_before_0_5: bool,
 }
 
 impl Rules {
     pub fn at(level: FeatureLevel) -> Self {
-        Self { is_0_2: level < FeatureLevel::V0_3, is_before_0_4: level < FeatureLevel::V0_4 }
+        Self {
+            is_0_2: level < FeatureLevel::V0_3,
+            is_before_0_4: level < FeatureLevel::V0_4,
+            is_before_0_5: level < FeatureLevel::V0_5,
+        }
     }
 
     /// 0.2 cannot pause, so a state at `level` needs this one in order to be restored paused.
@@ -194,5 +199,10 @@ impl Rules {
     /// Release 0.3 lets any client have the name of a bridge's end.
     pub fn has_bridges(self) -> bool {
         !self.is_before_0_4
+    }
+
+    /// 0.4 applies the TTL of a policy to the messages that a queue already holds.
+    pub fn spares_backlog(self) -> bool {
+        !self.is_before_0_5
     }
 }

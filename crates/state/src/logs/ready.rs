@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
+use restante_proto::Time;
 use restante_proto::limits::PRIORITY_MAX;
 
 use super::work::Logs;
@@ -288,6 +289,23 @@ impl Logs<'_> {
             queue.unleased_from = found.as_ref().map_or(inbox.end() + 1, |found| found.first);
         }
         Ok(found)
+    }
+
+    /// When the `oldest` unleased message of a log reaches its age limit. If it is spared, also when the first other one does.
+    pub(super) fn age_deadlines(&self, key: u32, oldest: &Located) -> io::Result<[Option<(Located, Time)>; 2]> {
+        let destination = self.catalog.destinations.get(key);
+        let deadline_of = |found: Option<Located>| -> io::Result<Option<(Located, Time)>> {
+            let Some(found) = found else { return Ok(None) };
+            let Some(age_ms) = destination.max_age_at(found.first) else { return Ok(None) };
+            let entered_at = destination.entered_at(self.index, &found)?;
+            Ok(Some((found, Time(entered_at.0.saturating_add(age_ms)))))
+        };
+        let spared_up_to = destination.spared_up_to();
+        let other = match oldest.first <= spared_up_to {
+            true => self.first_unleased(key, spared_up_to.saturating_add(1), u64::MAX)?,
+            false => None,
+        };
+        Ok([deadline_of(Some(oldest.clone()))?, deadline_of(other)?])
     }
 
     /// Prepares the removal of the first messages of `found`, which are not leased, and returns those messages.

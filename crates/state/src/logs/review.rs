@@ -170,11 +170,10 @@ impl Logs<'_> {
     /// Returns whether none is left.
     fn remove_oldest(&mut self, key: u32) -> io::Result<bool> {
         let destination = self.catalog.destinations.get(key);
-        let max_age_ms = match (destination.queue(), destination.topic()) {
-            (Some(queue), _) => queue.settings.ttl_ms,
-            (_, Some(topic)) => topic.retention.max_age_ms,
-            _ => return Ok(true),
-        };
+        if !matches!(destination.role, Role::Queue | Role::Topic) {
+            return Ok(true);
+        }
+        let max_age_ms = destination.max_age_at(u64::MAX);
         let has_tier = destination.tier().messages > 0;
         if max_age_ms.is_none() {
             self.set_age_check(key, None)?;
@@ -184,16 +183,17 @@ impl Logs<'_> {
             return self.check_age_by(key, self.tier_expires_at(key)).map(|()| true);
         }
         while (max_age_ms.is_some() || self.catalog.excess(key) != (0, 0))
-            && let Some(found) = self.oldest_unleased(key)?
+            && let Some(oldest) = self.oldest_unleased(key)?
         {
-            let entered_at = self.catalog.destinations.get(key).entered_at(self.index, &found)?;
-            let expires_at = max_age_ms.map(|age_ms| Time(entered_at.0.saturating_add(age_ms)));
-            let (found, reason) = if expires_at.is_some_and(|at| self.catalog.has_expired(at)) {
-                (found, ReleaseReason::Expired)
-            } else if let Some(part) = self.excess_part(key, found.clone())? {
-                (part, ReleaseReason::Dropped)
-            } else {
-                return self.check_age_by(key, expires_at).map(|()| true);
+            let deadlines = self.age_deadlines(key, &oldest)?;
+            let next_check = deadlines.iter().flatten().map(|(_, at)| *at).min();
+            let expired = deadlines.into_iter().flatten().find(|(_, at)| self.catalog.has_expired(*at));
+            // Messages are removed in the order of their offsets, so that one offset says how far the work has come.
+            let (found, reason) = match expired {
+                Some((found, _)) if found.first == oldest.first => (found, ReleaseReason::Expired),
+                _ if let Some(part) = self.excess_part(key, oldest)? => (part, ReleaseReason::Dropped),
+                Some((found, _)) => (found, ReleaseReason::Expired),
+                None => return self.check_age_by(key, next_check).map(|()| true),
             };
             if !self.may_remove(self.turn(Task::Remove, key)) {
                 self.report_stop_in(Work::Limits, key, found.first);

@@ -21,10 +21,11 @@ impl Logs<'_> {
     }
 
     pub(super) fn exceeds_max_age(&mut self, key: u32) -> io::Result<bool> {
-        let Some(age_ms) = self.catalog.queue(key)?.settings.ttl_ms else { return Ok(false) };
+        if self.catalog.queue(key)?.settings.ttl_ms.is_none() {
+            return Ok(false);
+        }
         let Some(oldest) = self.oldest_unleased(key)? else { return Ok(false) };
-        let entered_at = self.catalog.destinations.get(key).entered_at(self.index, &oldest)?;
-        Ok(entered_at.0.saturating_add(age_ms) <= self.catalog.time.0)
+        Ok(self.age_deadlines(key, &oldest)?.iter().flatten().any(|(_, at)| *at <= self.catalog.time))
     }
 
     pub(super) fn is_expiry_overdue(&self) -> bool {

@@ -2,10 +2,11 @@
 
 use std::io;
 
-use restante_proto::{NamespaceId, Timestamp};
+use restante_proto::{NamespaceId, Time, Timestamp};
 use serde::Serialize;
 
 use super::pages::Reader;
+use crate::catalog::destination::Destination;
 use crate::index::timers::TimerKind;
 
 /// What has become due since a state was backed up, and so happens as soon as a cluster runs with it.
@@ -36,14 +37,10 @@ impl Reader<'_> {
             ..Overdue::default()
         };
         for log in self.catalog.destinations.iter() {
-            let (names, max_age_ms) = match log.queue() {
-                Some(queue) => (&mut overdue.queues, queue.settings.ttl_ms),
-                None => (&mut overdue.topics, log.topic().and_then(|topic| topic.retention.max_age_ms)),
-            };
-            if let Some(max_age_ms) = max_age_ms
-                && let Some(oldest) = log.first_after(self.index, 0)?
-                && oldest.entered_at.0.saturating_add(max_age_ms) <= now.elapsed.0
+            if self.exceeds_max_age(log, 0, now.elapsed)?
+                || self.exceeds_max_age(log, log.spared_up_to(), now.elapsed)?
             {
+                let names = if log.queue().is_some() { &mut overdue.queues } else { &mut overdue.topics };
                 names.push(match self.catalog.access.namespaces.get(&log.namespace) {
                     Some(of) if log.namespace != NamespaceId::DEFAULT => format!("{}/{}", of.record.name, log.name),
                     _ => log.name.to_string(),
@@ -51,5 +48,14 @@ impl Reader<'_> {
             }
         }
         Ok(overdue)
+    }
+
+    /// Whether the first message after the offset `after` has reached the age limit of its log at `now`.
+    fn exceeds_max_age(&self, log: &Destination, after: u64, now: Time) -> io::Result<bool> {
+        if log.max_age_at(u64::MAX).is_none() {
+            return Ok(false);
+        }
+        let Some(first) = log.first_after(self.index, after)? else { return Ok(false) };
+        Ok(log.max_age_at(first.offset).is_some_and(|age_ms| first.entered_at.0.saturating_add(age_ms) <= now.0))
     }
 }

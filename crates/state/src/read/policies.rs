@@ -63,6 +63,7 @@ impl Reader<'_> {
             }
         };
         let first = of.inbox.log.first(&self.index.spans, 0, u64::MAX)?;
+        let first = first.filter(|_| !self.catalog.rules().spares_backlog());
         let entered_at = first.map(|first| of.entered_at(self.index, &first)).transpose()?;
         let is_declared = of.declared().is_some();
         let slots = of.inbox.used_slots();
@@ -74,7 +75,7 @@ impl Reader<'_> {
             } else {
                 of.inbox.used_bytes() + slots * MESSAGE_OVERHEAD_BYTES
             },
-            age_ms: entered_at.map_or(0, |at| self.catalog.time.0.saturating_sub(at.0)),
+            age_ms: entered_at.map(|at| self.catalog.time.0.saturating_sub(at.0)),
             has_consumer: self.catalog.consumers.subscribed(of.log_id()).next().is_some(),
         };
         Ok(PolicyEffect::of(&of.name, policy.as_ref(), arguments, backlog))

@@ -110,11 +110,10 @@ impl Model {
     /// Whether a queue has dead letters to route, or may have expired messages that are yet to become such.
     pub(super) fn has_dead_letters_left(&self, id: Id) -> bool {
         let of = &self.destinations[&id];
-        let expires_at = of.oldest().zip(of.queue.settings.ttl_ms).map(|((_, since), ttl_ms)| later(since, ttl_ms));
         self.parked_by(id).next().is_some()
             || of.has_dead_letter_exchange()
                 && (self.first_letter(id).is_some()
-                    || expires_at.is_some_and(|at| at <= self.now.elapsed)
+                    || of.age_deadlines().iter().any(|(_, at)| *at <= self.now.elapsed)
                     || self.entry.work.reports.stopped.iter().any(|it| (it.step, it.work) == (0, Work::Expiry)))
     }
 

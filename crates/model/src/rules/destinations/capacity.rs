@@ -44,6 +44,11 @@ pub(crate) fn positive(limit: Option<u64>) -> Result<Option<u64>, ErrorCode> {
     ensure(limit != Some(0), invalid("a limit must be at least 1")).map(|()| limit)
 }
 
+/// The longer of two TTLs, where `None` is no limit.
+pub(crate) fn longer(a: Option<u64>, b: Option<u64>) -> Option<u64> {
+    a.zip(b).map(|(a, b)| a.max(b))
+}
+
 impl Destination {
     pub(super) fn drops_oldest(&self) -> bool {
         self.role == Role::Topic
@@ -53,6 +58,20 @@ impl Destination {
     /// The offset of the oldest message that is not leased, and when it entered.
     pub(in crate::rules) fn oldest(&self) -> Option<(Offset, Time)> {
         self.messages.iter().find(|(_, it)| !it.is_leased()).map(|(offset, it)| (*offset, it.entered_at))
+    }
+
+    /// The messages that its age limit removes next, and when: the oldest unleased ones of those that are spared, and of the others.
+    pub(in crate::rules) fn age_deadlines(&self) -> Vec<(Offset, Time)> {
+        let max_age_ms = self.queue.settings.ttl_ms.or(self.topic.retention.max_age_ms);
+        let (up_to, own_ms) = self.queue.spared.unwrap_or_default();
+        let parts =
+            [(Offset(0)..=up_to, longer(own_ms, max_age_ms)), (Offset(up_to.0 + 1)..=Offset(u64::MAX), max_age_ms)];
+        let deadlines = parts.into_iter().filter_map(|(offsets, age_ms)| {
+            let age_ms = age_ms?;
+            let (offset, first) = self.messages.range(offsets).find(|(_, it)| !it.is_leased())?;
+            Some((*offset, later(first.entered_at, age_ms)))
+        });
+        deadlines.collect()
     }
 
     /// What it counts against the replay allowance.
@@ -99,6 +118,10 @@ impl Model {
         self.destinations[&id].drops_oldest()
             && self.destinations[&id].replayed_bytes() == 0
             && (self.reserved(id) + more).fits(self.limit(id))
+    }
+
+    pub(super) fn has_excess(&self, id: Id) -> bool {
+        self.destinations[&id].drops_oldest() && !self.has_capacity(id, Load::default())
     }
 
     /// The dead letters that count against a queue, and the queue that holds them.
@@ -181,15 +204,16 @@ impl Model {
         let max_age_ms = before.queue.settings.ttl_ms.or(before.topic.retention.max_age_ms);
         let mut next_check = before.age_check.filter(|_| max_age_ms.is_some());
         let mut is_complete = true;
-        while let Some((offset, entered_at)) = self.destinations[&id].oldest() {
-            let expires_at = max_age_ms.map(|age_ms| later(entered_at, age_ms));
-            let cause = if expires_at.is_some_and(|at| at <= self.expiry_stamp().elapsed) {
-                Removal::Expired
-            } else if before.drops_oldest() && !self.has_capacity(id, Load::default()) {
-                Removal::Dropped
-            } else {
-                next_check = next_check.into_iter().chain(expires_at).min();
-                break;
+        while let Some((oldest, _)) = self.destinations[&id].oldest() {
+            let deadlines = self.destinations[&id].age_deadlines();
+            let (offset, cause) = match deadlines.iter().find(|(_, at)| *at <= self.expiry_stamp().elapsed) {
+                Some(&(offset, _)) if offset == oldest => (offset, Removal::Expired),
+                _ if self.has_excess(id) => (oldest, Removal::Dropped),
+                Some(&(offset, _)) => (offset, Removal::Expired),
+                None => {
+                    next_check = next_check.into_iter().chain(deadlines.iter().map(|(_, at)| *at)).min();
+                    break;
+                }
             };
             if !self.reaches_in(Work::Limits, id, offset.0) {
                 is_complete = false;

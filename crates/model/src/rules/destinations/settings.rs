@@ -3,7 +3,6 @@
 use restante_proto::queue::{QueueSettings, RetryPolicy};
 use restante_proto::{Id, Name, NamespaceId, Offset, Quotas, RegistrationId, Time};
 
-use super::capacity::Load;
 use crate::state::{Rest, later};
 use crate::{Deadline, Life, Model, Removal, Role, Status, Stored, Work};
 
@@ -42,10 +41,6 @@ impl Model {
             after = None;
         }
         self.leave(Work::Quotas, 0, None);
-    }
-
-    fn has_excess(&self, id: Id) -> bool {
-        self.destinations[&id].drops_oldest() && !self.has_capacity(id, Load::default())
     }
 
     pub(in crate::rules) fn apply_retention_time(&mut self, id: RegistrationId, from: Offset) {
@@ -94,6 +89,8 @@ impl Model {
     }
 
     pub(in crate::rules) fn apply_queue_settings(&mut self, id: Id, old: &QueueSettings) {
+        let queue = &mut self.destinations[&id].queue;
+        queue.spared.take_if(|_| queue.settings.ttl_ms != old.ttl_ms);
         self.change_rate_limit(id, old.rate_limit);
         self.expire_results(id);
         self.change_group_limit(id, old.group_concurrency_limit);

@@ -7,7 +7,7 @@ use restante_proto::routing::{AppliedPolicy, PolicySubject};
 use crate::catalog::Catalog;
 use crate::catalog::amqp::policies::Policies;
 use crate::catalog::changes::DirtyKey;
-use crate::catalog::destination::Destination;
+use crate::catalog::destination::{Destination, Spared, longer_ttl};
 use crate::catalog::security::access::AccessKey;
 
 impl Catalog {
@@ -48,6 +48,19 @@ impl Destination {
     pub fn has_default_limit(&self) -> bool {
         self.declared().is_some_and(|it| it.rules.has_default_limit)
             && self.retry_policy().max_attempts == Some(restante_proto::limits::DELIVERY_LIMIT_DEFAULT + 1)
+    }
+
+    /// The messages that are spared once a policy has given the queue this TTL. If some are spared already, the later ones join
+    /// them, and all get the longer TTL.
+    pub fn spared_from(&self, new_ttl_ms: Option<u64>) -> Option<Spared> {
+        let queue = self.queue()?;
+        let old_ttl_ms = queue.settings.ttl_ms;
+        let earlier = queue.spared.filter(|spared| spared.up_to > self.inbox.log.floor());
+        if self.inbox.backlog() == 0 || longer_ttl(old_ttl_ms, new_ttl_ms) == new_ttl_ms {
+            return earlier;
+        }
+        let ttl_ms = earlier.map_or(old_ttl_ms, |spared| longer_ttl(spared.ttl_ms, old_ttl_ms));
+        Some(Spared { up_to: self.inbox.end(), ttl_ms })
     }
 
     /// The policy that the queue has under `policies`, and for an undeclared queue the settings that this changes.
