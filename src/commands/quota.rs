@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use restante_client::{Client, ClusterQuota, Error, Overflow, Quotas};
+use restante_proto::FeatureLevel;
 
 use crate::common::confirm::{Confirm, Loss, own_or};
 use crate::common::connection::Connection;
@@ -16,8 +17,8 @@ use crate::common::values::Size;
 /// A change applies at once, on every server, and survives restarts. The flags of `restante serve` with the same names
 /// only set the quotas of a new cluster. For the quotas of a namespace, see `restante namespace set`.
 ///
-/// What exceeds a lowered quota stays, and more is rejected. Only a retained topic, or an inbox or a queue with
-/// --overflow drop-oldest, shrinks to the new limit.
+/// What exceeds a lowered quota stays, and more is rejected. An inbox or a queue with --overflow drop-oldest stops growing
+/// instead.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -136,12 +137,16 @@ impl Command {
     }
 }
 
-/// What the retained topics and the drop-oldest queues and inboxes of the current namespace lose under the changes.
+/// What the retained topics and the drop-oldest queues and inboxes of the current namespace lose under the changes. They lose
+/// nothing from feature level 5 on.
 async fn loss(client: &Client, changes: &[ClusterQuota]) -> Result<Loss, Error> {
     let old = client.admin().quotas().await?;
     let new = old.with(changes);
     let mut loss = Loss::default();
     if new.inbox_bytes >= old.inbox_bytes && new.inbox_messages >= old.inbox_messages {
+        return Ok(loss);
+    }
+    if client.admin().status().await?.feature_level >= Some(FeatureLevel::V0_5) {
         return Ok(loss);
     }
     for queue in client.queues().await?.iter().filter(|queue| queue.settings.overflow == Overflow::DropOldest) {

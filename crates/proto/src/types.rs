@@ -573,8 +573,12 @@ pub enum SendRejection {
          count too: remove them with `restante queue redrive`, or purge the dead-letter queue"
     )]
     QueueFull,
-    /// A subscriber that has chosen [`crate::messaging::sharing::WhenFull::Reject`] is full, so no subscriber got the message.
-    #[error("a subscriber of the topic is full and rejects publishes; consume its messages, or raise its limits")]
+    /// A subscriber that has chosen [`crate::messaging::sharing::WhenFull::Reject`] is full, or the topic is retained and has
+    /// reached the cluster's quota. No subscriber got the message.
+    #[error(
+        "a subscriber of the topic is full and rejects publishes, or the topic's history has reached the cluster's quota; \
+         `restante status` names it. Consume the subscriber's messages, or raise the limit"
+    )]
     SubscriberFull,
     /// The idempotency key belongs to a different message.
     #[error("the idempotency key was already used for a different message; use a new key")]

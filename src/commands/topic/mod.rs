@@ -141,10 +141,10 @@ struct Retain {
     /// Remove a message this long after it was published, e.g. 7d, or `none`
     #[arg(long, value_name = "DURATION", value_parser = settings::millis_or_none)]
     max_age: Option<Optional<u64>>,
-    /// Remove the oldest messages beyond this number, or `default` for the cluster's inbox quota
+    /// Remove the oldest messages beyond this number. With `default`, publishes are rejected at the cluster's inbox quota
     #[arg(long, value_name = "N", value_parser = settings::number_or_default)]
     max_messages: Option<Optional<u64>>,
-    /// Remove the oldest messages beyond this size, e.g. 10GiB, or `default` for the cluster's inbox quota
+    /// Remove the oldest messages beyond this size, e.g. 10GiB. With `default`, publishes are rejected at the cluster's inbox quota
     #[arg(long, value_name = "SIZE", value_parser = settings::size_or_default)]
     max_bytes: Option<Optional<u64>>,
     /// Keep only the last message of each key

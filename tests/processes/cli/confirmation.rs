@@ -44,7 +44,6 @@ fn without_a_terminal_a_destructive_command_states_its_loss_and_needs_yes() {
         ("cursor delete news audit", "lose track of 3 messages"),
         ("delayed cancel --topic news --all", "drop 1 message"),
         ("delayed cancel --queue jobs --all", "drop 1 message"),
-        ("quota set --inbox-messages 1", "drop 2 messages"),
         ("server remove a", "one copy fewer"),
     ];
     for (line, loss) in asking {
@@ -60,7 +59,7 @@ fn without_a_terminal_a_destructive_command_states_its_loss_and_needs_yes() {
         "queue set jobs --ttl 1d --max-messages 1",
         "topic retain news --max-age 1d --max-messages 3",
         "cursor move news audit 1",
-        "quota set --inbox-messages 2",
+        "quota set --inbox-messages 1",
     ] {
         cli(&cluster, line).ok();
     }

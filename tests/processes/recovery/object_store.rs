@@ -144,6 +144,27 @@ async fn readers_pass_from_the_store_to_live_messages_through_a_failover() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn topic_at_its_quota_rejects_publishes_until_it_has_a_store() {
+    let mut cluster = support::mail::single_server(&["--inbox-messages", "10"]);
+    let client = client(&cluster.addresses(), None).await;
+    publish(&client, 1..=10).await;
+    assert!(client.publish("orders", payload(11)).await.is_err_and(|error| error.is_full()));
+    let is_reported =
+        |cluster: &Cluster| cluster.run(&["status"]).stdout.contains("topic orders in namespace default has reached");
+    wait_for("the problem", || is_reported(&cluster).then_some(()));
+
+    let site = Site::new();
+    cluster.kill(0);
+    cluster.set_arguments(&["--object-store", &site.path("store")]);
+    cluster.start_all();
+    for offset in 11..=30 {
+        eventually("the topic has room", async || client.publish("orders", payload(offset)).await.is_ok()).await;
+    }
+    assert_eq!(replay(&client, Start::Earliest).await, Ok(Vec::from_iter(1..=30)));
+    wait_for("the end of the problem", || (!is_reported(&cluster)).then_some(()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn limits_remove_single_messages_and_objects_outlive_them_for_the_backup() {
     let site = Site::new();
     let mut cluster = site.start(1, &[]);

@@ -46,6 +46,21 @@ pub(super) fn describe(mut standstill: Standstill, namespace: &Name) -> Problem 
             ];
             ("inbox_stalled", None, (message, advice))
         }
+        StandstillPlace::Topic(topic) => {
+            let (code, state) = match count {
+                ..100 => ("topic_filling", format!("takes {count}% of its quota, at which it will reject publishes")),
+                _ => ("topic_full", "has reached its quota, and rejects publishes".to_owned()),
+            };
+            let advice = vec![
+                commands.advise(
+                    "Give it a size limit of its own, beyond which it drops its oldest messages",
+                    format!("topic retain {} --max-bytes SIZE --max-messages N", shell_word(topic)),
+                ),
+                commands.advise("Or raise the quota", "quota set --inbox-bytes SIZE --inbox-messages N"),
+                manual("Or give the servers an --object-store, to which it moves its oldest messages"),
+            ];
+            (code, None, (format!("the retained topic {topic} in namespace {namespace} {state}"), advice))
+        }
         StandstillPlace::Cursor { topic, name } => {
             let message = format!(
                 "the cursor {name} of the topic {topic} in namespace {namespace} has not advanced for {time}: its reader has not \

@@ -44,21 +44,26 @@ pub(super) async fn run(term: &Term<'_>, registry: &SessionRegistry, loader: &Ar
     }
 }
 
-/// Whether the topics together exceed their limit on disk.
+/// Whether the topics together exceed their limit on disk, or one of them nears its quota.
 pub(super) fn is_due(replica: &Replica) -> bool {
     let state = replica.store.state_machine.lock();
     let total = state.topic_storage().map(|topic| topic.tierable_bytes).fold(0, u64::saturating_add);
-    total > replica.settings.object_store.local_topic_bytes
+    total > replica.settings.object_store.local_topic_bytes || state.topic_storage().any(|topic| nears_quota(&topic))
+}
+
+fn nears_quota(topic: &TopicStorage) -> bool {
+    topic.tierable_bytes > topic.local_bytes_max
 }
 
 fn topics(term: &Term<'_>) -> Vec<TopicStorage> {
     term.replica.store.state_machine.lock().topic_storage().filter(|topic| topic.tierable_bytes > 0).collect()
 }
 
-/// The topic to upload from next, unless all of them together are within their limit.
+/// The topic to upload from next, unless none is [due](is_due).
 fn choose<'a>(term: &Term<'_>, topics: &'a mut [TopicStorage]) -> Option<&'a mut TopicStorage> {
     let total = topics.iter().map(|topic| topic.tierable_bytes).fold(0, u64::saturating_add);
-    topics.iter_mut().max_by_key(|topic| topic.tierable_bytes).filter(|_| total > term.settings().local_topic_bytes)
+    let next = topics.iter_mut().max_by_key(|topic| (nears_quota(topic), topic.tierable_bytes));
+    next.filter(|topic| nears_quota(topic) || total > term.settings().local_topic_bytes)
 }
 
 /// Uploads a few objects at once, and records them in order. A failure leaves orphans, which the collector deletes.

@@ -175,8 +175,8 @@ impl Admin {
 
     /// Changes some of the cluster's quotas: all of those given, or none. They apply at once, on every server.
     ///
-    /// What exceeds a lowered quota stays, and more is rejected. Only a retained topic, or an inbox or a queue that
-    /// drops its oldest messages, shrinks to the new limit.
+    /// What exceeds a lowered quota stays, and more is rejected. An inbox or a queue that drops its oldest messages
+    /// stops growing instead.
     ///
     /// # Errors
     /// [`Error::Rejected`] with `InvalidSetting` if a value is out of range; or a timeout.
@@ -185,7 +185,7 @@ impl Admin {
     }
 
     /// Changes the cluster's limits for inboxes, which [`Status::inbox_quota`] shows. An inbox with a byte limit of its
-    /// own keeps it. Only what drops its oldest messages shrinks to a lowered limit. Idempotent.
+    /// own keeps it. A lowered limit removes no pending message. Idempotent.
     /// Unlike [`Self::update_quotas`], it works at every feature level.
     ///
     /// # Errors

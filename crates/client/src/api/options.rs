@@ -158,7 +158,7 @@ impl From<Vec<RetrySetting>> for RetryOptions {
 }
 
 /// The limits for [`Topic::retain`](crate::Topic::retain). The oldest messages are removed first. Without a size limit,
-/// the cluster's quota for inboxes applies.
+/// a topic that reaches the cluster's quota for inboxes moves messages to the object store, or else rejects publishes.
 ///
 /// ```
 /// # use std::time::Duration;

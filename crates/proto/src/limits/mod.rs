@@ -380,6 +380,8 @@ pub const REFUNDABLE_LEASES_MAX: usize = 1024;
 
 /// The share of their limit from which a queue's dead letters are reported as a problem, in percent.
 pub const DEAD_LETTER_WARNING_PERCENT: u64 = 50;
+/// The share of a quota from which a retained topic is reported as a problem, in percent. With an object store, it stays below that.
+pub const TOPIC_WARNING_PERCENT: u64 = 75;
 /// Default delay after the first failed attempt, in milliseconds.
 pub const BACKOFF_MS_DEFAULT: u64 = 1000;
 /// Default part of the backoff that is pseudo-random, in percent.

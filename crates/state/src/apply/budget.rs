@@ -110,6 +110,7 @@ pub(super) fn fits_at_once(logs: &mut Logs<'_>, run: &Outgoing<'_>, route: &Rout
     let others = cost.saturating_mul(offline.saturating_sub(1) as u64);
     let total = cost.saturating_mul((route.recipients.len() + route.logs.len()) as u64);
     route.recipients.iter().all(|key| logs.catalog.has_capacity(*key, bytes, count - 1))
+        && !route.logs.iter().any(|key| logs.catalog.is_topic_full(*key, bytes, count - 1))
         && route.offline.iter().all(|key| logs.catalog.fits_offline(*key, cost, others))
         && take_headroom(logs, run.context.namespace(), total)
 }

@@ -93,9 +93,8 @@ fn copy_to(
 
 /// The rejection if a target is at its quota. A connection waits after `QueueFull`, so it gets that only if waiting can help.
 fn quota_rejection(logs: &Logs<'_>, send: &Outgoing<'_>, found: &Found) -> SendRejection {
-    let bytes = send.smallest_load().bytes;
-    let is_final = logs.catalog.connection(send.producer).is_some()
-        && found.targets.iter().any(|it| it.holds_up_publishers() && logs.catalog.is_too_small(it.key, bytes));
+    let is_final =
+        logs.catalog.connection(send.producer).is_some() && found.never_fits(logs.catalog, send.smallest_load());
     if is_final { SendRejection::LargerThanQueue } else { SendRejection::QueueFull }
 }
 

@@ -61,8 +61,7 @@ impl Catalog {
         work.spend(found.units + found.targets.len() as u64);
         let topic = Envelope::of(content).routing_key.filter(|_| found.has_crossed);
         let load = Load::of(content, topic.map_or(0, excess_bytes));
-        let never_fits = |it: &router::Target| it.holds_up_publishers() && self.is_too_small(it.key, load.bytes);
-        if found.is_incomplete || found.targets.len() > FANOUT_MAX || found.targets.iter().any(never_fits) {
+        if found.is_incomplete || found.targets.len() > FANOUT_MAX || found.never_fits(self, load) {
             return true;
         }
         let load_of = |key| Load { extra: promised.destinations.get(&key).copied().unwrap_or_default(), ..load };
@@ -71,7 +70,7 @@ impl Catalog {
         if !fits_storage(self, &acting, &mut route, load.bytes, promised_storage) {
             return false;
         }
-        for key in &route.recipients {
+        for key in route.recipients.iter().chain(&route.logs) {
             let (slots, bytes) = promised.destinations.entry(*key).or_default();
             *slots += 1;
             *bytes += load.bytes;

@@ -205,4 +205,9 @@ impl Rules {
     pub fn spares_backlog(self) -> bool {
         !self.is_before_0_5
     }
+
+    /// In 0.4, the cluster's quotas remove the oldest messages of a retained topic, and shrink whatever drops its oldest messages.
+    pub fn drops_for_quotas(self) -> bool {
+        self.is_before_0_5
+    }
 }

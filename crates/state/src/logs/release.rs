@@ -181,7 +181,8 @@ impl Logs<'_> {
         reason.into_iter().for_each(|reason| self.count_ended(key, reason, messages));
     }
 
-    /// Drops a log's oldest messages until the new one fits, if that is its policy and possible.
+    /// Drops a log's oldest messages until the new one fits, if that is its policy and possible. A log that exceeds a lowered quota
+    /// drops only as much as it takes.
     pub(crate) fn free_capacity(
         &mut self,
         key: u32,
@@ -201,10 +202,12 @@ impl Logs<'_> {
         {
             let before = *before.get_or_insert(used(self, 0, 0));
             let after = used(self, 1 + extra_slots, bytes);
-            let has_dropped_enough =
-                !self.budget.allows(self.turn(Task::Drop, key)) && after.0 <= before.0 && after.1 <= before.1;
+            let grows = after.0 > before.0 || after.1 > before.1;
+            if !grows && !self.catalog.must_shrink(key, bytes, extra_slots) {
+                break;
+            }
             let Some(oldest) = self.oldest_unleased(key)? else { break };
-            if has_dropped_enough {
+            if !grows && !self.budget.allows(self.turn(Task::Drop, key)) {
                 self.report_stop_in(Work::Overflow, key, oldest.first);
                 break;
             }

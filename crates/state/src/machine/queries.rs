@@ -657,7 +657,7 @@ impl StateMachine {
 impl StateMachine {
     /// Lists the retained topics of all namespaces.
     pub fn topic_storage(&self) -> impl Iterator<Item = TopicStorage> {
-        self.catalog.destinations.retained_topics().filter_map(|topic| topic.storage())
+        self.catalog.destinations.retained_topics().filter_map(|topic| topic.storage(self.catalog.topic_quota(topic)))
     }
 
     /// The size of the contents of all tiered messages, in bytes.

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Bound;
 
-use restante_proto::limits::{DEAD_LETTER_WARNING_PERCENT, STANDSTILL_MS};
+use restante_proto::limits::{DEAD_LETTER_WARNING_PERCENT, STANDSTILL_MS, TOPIC_WARNING_PERCENT};
 use restante_proto::monitoring::explanation::{Cause, Step};
 use restante_proto::queue::controls::QueueProblem;
 use restante_proto::request::command::{header, task_and_payload};
@@ -21,7 +21,7 @@ use super::pages::{Reader, is_visible};
 use super::scan::{Scan, ScanStep, ScanStop};
 use super::why::Link;
 use crate::catalog::amqp::lengths::Admission;
-use crate::catalog::destination::{Destination, Queue, Role};
+use crate::catalog::destination::{Destination, Queue, Role, counted_bytes};
 use crate::catalog::messaging::bridge_end::BRIDGE_BUILD;
 use crate::catalog::queuing::consumers::QueueConsumer;
 use crate::entry::actor::Principal;
@@ -56,6 +56,8 @@ pub enum StandstillPlace {
     Queue(Name),
     /// The inbox of this client.
     Inbox(Name),
+    /// The retained topic with this name.
+    Topic(Name),
     /// A cursor of a retained topic.
     Cursor {
         /// The topic's name.
@@ -70,10 +72,11 @@ pub enum StandstillPlace {
 pub struct Standstill {
     /// Where it is.
     pub place: StandstillPlace,
-    /// What is wrong. An inbox or a cursor has [`QueueProblem::JobStuck`] if its consumer does not ack.
+    /// What is wrong. An inbox or a cursor has [`QueueProblem::JobStuck`] if its consumer does not ack. A retained topic has
+    /// [`QueueProblem::QueueFull`] if it is at or near a quota.
     pub problem: QueueProblem,
     /// Number of the messages that it concerns. For [`QueueProblem::JobsFailing`] it counts failed deliveries, and for
-    /// [`QueueProblem::DeadLettersHigh`] percent.
+    /// [`QueueProblem::DeadLettersHigh`] and for a retained topic percent.
     pub count: u64,
     /// How long it has lasted in milliseconds, or 0 if that is unknown or does not matter.
     pub duration_ms: u64,
@@ -140,6 +143,9 @@ impl Examiner<'_, '_> {
         if is_idle || destination.bridge().is_some() || !self.step.shows(self.grants, destination) {
             return Ok(());
         }
+        if destination.role == Role::Topic {
+            self.examine_quota(destination);
+        }
         match destination.queue() {
             Some(queue) => self.examine_queue(destination, queue),
             // Nothing is delivered until a restored cluster is resumed.
@@ -167,6 +173,7 @@ impl Examiner<'_, '_> {
             Some(queue) => {
                 (StandstillPlace::Queue(of.name.clone()), queue.mutes_at(self.now).any(|it| it.problem == problem))
             }
+            None if of.role == Role::Topic => (StandstillPlace::Topic(of.name.clone()), false),
             None => (StandstillPlace::Inbox(of.name.clone()), false),
         };
         (self.visit)(Standstill { place, problem, count, duration_ms, root: root.map(Box::new), is_minor, is_muted });
@@ -186,6 +193,18 @@ impl Examiner<'_, '_> {
             self.report(client, QueueProblem::JobsFailing, failures, duration_ms, None);
         } else if client.inbox.connected_server().is_some() && client.messages() > 0 && stalled_ms >= STANDSTILL_MS {
             self.report(client, QueueProblem::JobStuck, client.messages(), stalled_ms, None);
+        }
+    }
+
+    /// Reports a retained topic by how much of its quota it would use with one more message of its usual size.
+    fn examine_quota(&mut self, topic: &Destination) {
+        let quota = self.reader.catalog.topic_quota(topic);
+        let messages = topic.inbox.used_slots();
+        let bytes = counted_bytes(messages, topic.inbox.used_bytes());
+        let percent = |used: u64, limit: u64| used.saturating_mul(100) / limit.max(1);
+        let used = percent(messages, quota.max_messages).max(percent(bytes + bytes / messages.max(1), quota.max_bytes));
+        if used >= TOPIC_WARNING_PERCENT {
+            self.report(topic, QueueProblem::QueueFull, used, 0, None);
         }
     }
 

@@ -11,6 +11,7 @@ use restante_proto::{Id, Offset};
 
 use super::pages::{MessagePage, Reader};
 use super::views::PendingRun;
+use crate::catalog::accounting::usage::Limits;
 use crate::catalog::destination::{Destination, counted_bytes};
 use crate::entry::context::RequestError;
 use crate::index::log::LogId;
@@ -26,6 +27,8 @@ pub struct TopicStorage {
     pub local_floor: Offset,
     /// What the messages on disk count against the topic's size limit, in bytes. It is 0 if they cannot be tiered.
     pub tierable_bytes: u64,
+    /// How many of those bytes may stay on disk. More would bring the topic near a quota, at which it rejects publishes.
+    pub local_bytes_max: u64,
 }
 
 /// The part of a read that one object answers.
@@ -46,15 +49,17 @@ pub struct TieredPage {
 }
 
 impl Destination {
-    pub(crate) fn storage(&self) -> Option<TopicStorage> {
+    pub(crate) fn storage(&self, quota: Limits) -> Option<TopicStorage> {
         let topic = self.topic()?;
         let inbox = &self.inbox;
         let local_bytes = counted_bytes(inbox.backlog(), inbox.backlog_bytes());
+        let message_bytes = local_bytes / inbox.backlog().max(1);
         Some(TopicStorage {
             log: Id(self.log_id().0),
             floor: Offset(self.floor()),
             local_floor: Offset(inbox.log.floor()),
             tierable_bytes: if topic.retention.last_per_key { 0 } else { local_bytes },
+            local_bytes_max: quota.max_bytes.min(quota.max_messages.saturating_mul(message_bytes)) / 2,
         })
     }
 }

@@ -7,6 +7,7 @@ mod fixture;
 mod incidents;
 mod jobs;
 mod monitoring;
+mod quotas;
 mod relations;
 mod releases;
 mod rules;

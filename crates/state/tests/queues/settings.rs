@@ -166,7 +166,7 @@ fn changed_duration_counts_from_the_original_start() {
 
 #[test]
 fn lowered_size_limit_removes_the_excess_and_raised_one_admits_more() {
-    let cases: [(&str, Set, &[Subject]); 8] = [
+    let cases: [(&str, Set, &[Subject]); 7] = [
         ("inbox max_bytes", |it, n| set_inbox(it, |inbox| inbox.max_bytes = Some(bytes(n))), &[PENDING, ACKED]),
         ("retain_messages", |it, n| set_inbox(it, |inbox| inbox.retain_messages = n as u32), &[ACKED]),
         ("queue max_messages", |it, n| set_queue(it, QueueSetting::MaxMessages(Some(n))), &[QUEUED]),
@@ -181,12 +181,7 @@ fn lowered_size_limit_removes_the_excess_and_raised_one_admits_more() {
             |it, n| it.retain(Some(Retention { max_bytes: Some(bytes(n)), ..Retention::default() })),
             &[PUBLISHED],
         ),
-        ("inbox_messages", |it, n| set_quota(it, ClusterQuota::InboxMessages(Some(n))), &[PENDING, QUEUED, PUBLISHED]),
-        (
-            "inbox_bytes",
-            |it, n| set_quota(it, ClusterQuota::InboxBytes(bytes(n))),
-            &[PENDING, ACKED, QUEUED, PUBLISHED],
-        ),
+        ("inbox_bytes", |it, n| set_quota(it, ClusterQuota::InboxBytes(bytes(n))), &[ACKED]),
     ];
     for (setting, set, subjects) in cases {
         for (store, count) in subjects {
@@ -203,6 +198,28 @@ fn lowered_size_limit_removes_the_excess_and_raised_one_admits_more() {
 }
 
 #[test]
+fn lowered_quota_keeps_the_excess_from_growing_and_raised_one_admits_more() {
+    let cases: [Set; 2] = [
+        |it, n| set_quota(it, ClusterQuota::InboxMessages(Some(n))),
+        |it, n| set_quota(it, ClusterQuota::InboxBytes(bytes(n))),
+    ];
+    for set in cases {
+        for (store, count) in [PENDING, QUEUED, PUBLISHED] {
+            let mut it = fixture();
+            store(&mut it, 5);
+            set(&mut it, 2);
+            assert_eq!(count(&it), 5);
+            store(&mut it, 3);
+            assert_eq!(count(&it), 5);
+            set(&mut it, 6);
+            store(&mut it, 5);
+            assert_eq!(count(&it), 6);
+            it.flush();
+        }
+    }
+}
+
+#[test]
 fn overflow_policy_decides_whether_the_excess_stays() {
     for (store, count) in [PENDING, QUEUED] {
         let mut it = fixture();
@@ -210,7 +227,8 @@ fn overflow_policy_decides_whether_the_excess_stays() {
         for (overflow, left) in [(Overflow::Reject, 5), (Overflow::DropOldest, 2)] {
             set_inbox(&mut it, |inbox| inbox.overflow = overflow);
             set_queue(&mut it, QueueSetting::Overflow(overflow));
-            set_quota(&mut it, ClusterQuota::InboxMessages(Some(2)));
+            set_inbox(&mut it, |inbox| inbox.max_bytes = Some(bytes(2)));
+            set_queue(&mut it, QueueSetting::MaxMessages(Some(2)));
             assert_eq!(count(&it), left);
         }
     }
@@ -257,10 +275,11 @@ fn shortened_idle_timeout_counts_from_the_change() {
 #[test]
 #[ignore = "slow; run by tests/slow"]
 fn change_to_many_messages_continues_in_later_entries() {
-    let cases: [(Set, Subject, u64); 5] = [
+    let cases: [(Set, Subject, u64); 6] = [
         (|it, ms| set_inbox(it, |inbox| inbox.retain_ms = ms), ACKED, 0),
         (|it, n| set_inbox(it, |inbox| inbox.retain_messages = n as u32), ACKED, 1),
-        (|it, n| set_quota(it, ClusterQuota::InboxMessages(Some(n))), PENDING, 1),
+        (|it, n| set_inbox(it, |inbox| inbox.max_bytes = Some(bytes(n))), PENDING, 1),
+        (|it, n| set_quota(it, ClusterQuota::InboxBytes(bytes(n))), ACKED, 1),
         (|it, ms| set_queue(it, QueueSetting::Retry(RetrySetting::BackoffMs(ms))), QUEUE_RETRIES, 0),
         (|it, n| set_queue(it, QueueSetting::Retry(RetrySetting::MaxAttempts(Some(n as u32)))), QUEUE_RETRIES, 0),
     ];

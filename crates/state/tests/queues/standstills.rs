@@ -366,3 +366,18 @@ fn message_that_becomes_due_in_an_idle_queue_gets_time_for_a_consumer() {
     fixture.assert_quiet(|_| {});
     fixture.await_problem(QueueProblem::NoConsumer, |_| {});
 }
+
+#[test]
+fn topic_is_reported_before_its_quota_rejects_publishes() {
+    let mut fixture = Fixture::with_topic(Retention::default());
+    fixture.limit_logs_to(20);
+    let mut percents = Vec::new();
+    for count in [13, 1, 6] {
+        fixture.send_singly(EVENTS, SendOptions::default(), "", count);
+        percents.push(Vec::from_iter(fixture.standstills().into_iter().map(|it| (it.place, it.count))));
+    }
+    let topic = |percent| vec![(StandstillPlace::Topic(name("events")), percent)];
+    assert_eq!(percents, [vec![], topic(75), topic(105)]);
+    fixture.retain(Some(Retention { max_bytes: Some(1 << 20), ..Retention::default() }));
+    assert_eq!(fixture.problems(), []);
+}

@@ -216,8 +216,8 @@ pub(super) async fn quotas(Extension(caller): Extension<Caller>) -> Result<Reply
 
 /// Changes some of the cluster's quotas, and returns all of them. Idempotent.
 ///
-/// What exceeds a lowered quota stays, and more is rejected. Only a retained topic, or an inbox or a queue that drops
-/// its oldest messages, shrinks to the new limit.
+/// What exceeds a lowered quota stays, and more is rejected. An inbox or a queue that drops its oldest messages
+/// stops growing instead.
 #[cfg_attr(test, utoipa::path(
     patch, path = "/v1/quotas", tag = "cluster", operation_id = "updateQuotas",
     request_body(content = QuotaChanges, content_type = "application/json"),

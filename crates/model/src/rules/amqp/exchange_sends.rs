@@ -67,7 +67,7 @@ impl Model {
     ) -> Result<(u32, u32), SendRejection> {
         // A connection waits for a full queue, which cannot help a message that exceeds the whole quota.
         let is_final = self.connections.contains_key(&message.producer)
-            && route.rejecting.iter().any(|id| message.cost() > self.limit(*id).bytes);
+            && route.rejecting.iter().chain(&route.overfull).any(|id| message.cost() > self.limit(*id).bytes);
         ensure(
             route.overfull.is_empty(),
             if is_final { SendRejection::LargerThanQueue } else { SendRejection::QueueFull },

@@ -85,13 +85,18 @@ impl Destination {
 }
 
 impl Model {
-    pub(crate) fn limit(&self, id: Id) -> Load {
+    /// The limits on messages and bytes that a destination has of its own.
+    fn own_limits(&self, id: Id) -> (Option<u64>, Option<u64>) {
         let Destination { role, inbox, queue, topic, .. } = &self.destinations[&id];
-        let (messages, bytes) = match role {
+        match role {
             Role::Queue => (queue.settings.max_messages, queue.settings.max_bytes),
             Role::Topic => (topic.retention.max_messages, topic.retention.max_bytes),
             _ => (None, inbox.settings.max_bytes),
-        };
+        }
+    }
+
+    pub(crate) fn limit(&self, id: Id) -> Load {
+        let (messages, bytes) = self.own_limits(id);
         Load {
             messages: messages.unwrap_or(self.quotas.inbox_messages),
             bytes: bytes.unwrap_or(self.quotas.inbox_bytes),
@@ -120,8 +125,26 @@ impl Model {
             && (self.reserved(id) + more).fits(self.limit(id))
     }
 
+    /// Whether a destination that drops its oldest messages must shrink to take `more`. A quota only keeps it from growing.
+    fn must_shrink(&self, id: Id, more: Load) -> bool {
+        let (messages, bytes) = self.own_limits(id);
+        let own = Load { messages: messages.unwrap_or(u64::MAX), bytes: bytes.unwrap_or(u64::MAX) };
+        !(self.used(id) + more).fits(if self.is_before_0_5() { self.limit(id) } else { own })
+    }
+
     pub(super) fn has_excess(&self, id: Id) -> bool {
-        self.destinations[&id].drops_oldest() && !self.has_capacity(id, Load::default())
+        self.destinations[&id].drops_oldest() && self.must_shrink(id, Load::default())
+    }
+
+    /// Whether a quota keeps a retained topic from taking `more`. It counts only what is on disk, and a limit of the topic's own
+    /// takes the place of the quota of the same kind.
+    pub(in crate::rules) fn is_topic_full(&self, id: Id, more: Load) -> bool {
+        let local = self.destinations[&id].messages.values().filter(|stored| !stored.is_tiered);
+        let used = local.fold(more, |sum, stored| sum + Load::of(&stored.message));
+        let (messages, bytes) = self.own_limits(id);
+        !self.is_before_0_5()
+            && ((messages.is_none() && used.messages > self.quotas.inbox_messages)
+                || (bytes.is_none() && used.bytes > self.quotas.inbox_bytes))
     }
 
     /// The dead letters that count against a queue, and the queue that holds them.
@@ -171,7 +194,7 @@ impl Model {
     }
 
     /// Drops the oldest messages until `more` fits, if that is the policy. Leased messages are never dropped. The work
-    /// may stop once `more` no longer makes the destination grow.
+    /// may stop once `more` no longer makes the destination grow, and ends there if only a quota is exceeded.
     pub(in crate::rules) fn free_capacity(&mut self, id: Id, more: Load) {
         let mut before = None;
         while self.can_free_capacity(id, more)
@@ -180,7 +203,7 @@ impl Model {
         {
             let used = self.used(id);
             if (used + more).fits(*before.get_or_insert(used))
-                && self.stops_at(Work::Overflow, self.log_of(id), (0, offset.0, 0))
+                && (!self.must_shrink(id, more) || self.stops_at(Work::Overflow, self.log_of(id), (0, offset.0, 0)))
             {
                 return;
             }

@@ -75,7 +75,7 @@ pub(crate) struct Route {
     pub excused: usize,
     /// Whether a route that is not suspended has matched.
     pub has_matched: bool,
-    /// The recipients that are full and have chosen to reject publishes.
+    /// The recipients that are full and have chosen to reject publishes, and the logs that are at a quota.
     pub overfull: BTreeSet<Id>,
     /// The skipped ones whose routes are suspended.
     pub suspended: BTreeSet<Id>,
@@ -472,6 +472,7 @@ impl Model {
         let mut logs = Vec::from_iter(self.all(namespace, Role::Topic).filter(retains));
         logs.sort_by_key(|log| (is_topic(&log.name), Reverse(log.id)));
         let mut route = Route { logs: logs.iter().map(|log| log.id).collect(), ..Route::default() };
+        route.overfull.extend(route.logs.iter().filter(|id| self.is_topic_full(**id, Load::of(message))));
         for target @ &Destination { id, .. } in self.destinations.values().filter(|it| it.namespace == namespace) {
             let subscriptions = matched.crossing.map(|_| self.policies(target, message)).unwrap_or_default();
             let binding = matched.queues.get(&id);

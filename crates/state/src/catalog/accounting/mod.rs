@@ -5,4 +5,4 @@ pub(crate) mod activity;
 pub(crate) mod charges;
 pub(crate) mod meter;
 pub(crate) mod shares;
-mod usage;
+pub(crate) mod usage;

@@ -89,7 +89,18 @@ impl Catalog {
         })
     }
 
+    /// The limits of a log: its own, or else the cluster's quotas.
     pub(crate) fn limits(&self, key: u32) -> Limits {
+        self.limits_or(key, self.quotas.inbox_messages, self.quotas.inbox_bytes)
+    }
+
+    /// The limits to which a log that drops its oldest messages shrinks. A quota only keeps it from growing.
+    fn shrinking_limits(&self, key: u32) -> Limits {
+        if self.rules().drops_for_quotas() { self.limits(key) } else { self.limits_or(key, u64::MAX, u64::MAX) }
+    }
+
+    #[inline]
+    fn limits_or(&self, key: u32, default_messages: u64, default_bytes: u64) -> Limits {
         let destination = self.destinations.get(key);
         let (max_messages, max_bytes, overflow) = match (destination.queue(), destination.topic()) {
             (Some(queue), _) => (queue.settings.max_messages, queue.settings.max_bytes, queue.settings.overflow),
@@ -100,10 +111,37 @@ impl Catalog {
             }
         };
         Limits {
-            max_messages: max_messages.unwrap_or(self.quotas.inbox_messages),
-            max_bytes: max_bytes.unwrap_or(self.quotas.inbox_bytes),
+            max_messages: max_messages.unwrap_or(default_messages),
+            max_bytes: max_bytes.unwrap_or(default_bytes),
             overflow,
         }
+    }
+
+    /// The quotas on what a retained topic keeps on disk. A limit of its own takes the place of the quota of the same kind.
+    pub(crate) fn topic_quota(&self, topic: &Destination) -> Limits {
+        let own = topic.topic().map(|topic| topic.retention).unwrap_or_default();
+        Limits {
+            max_messages: own.max_messages.map_or(self.quotas.inbox_messages, |_| u64::MAX),
+            max_bytes: own.max_bytes.map_or(self.quotas.inbox_bytes, |_| u64::MAX),
+            overflow: Overflow::Reject,
+        }
+    }
+
+    /// Whether a quota keeps the retained topic at `key` from taking a message of `bytes` bytes plus `extra_slots` slots.
+    pub(crate) fn is_topic_full(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
+        let topic = self.destinations.get(key);
+        !self.rules().drops_for_quotas()
+            && self.topic_quota(topic).are_exceeded(
+                topic.inbox.used_slots() + extra_slots,
+                topic.inbox.used_bytes(),
+                bytes,
+            )
+    }
+
+    /// Whether a log that drops its oldest messages must shrink to take a message of `bytes` bytes plus `extra_slots` slots.
+    pub(crate) fn must_shrink(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
+        let inbox = &self.destinations.get(key).inbox;
+        self.shrinking_limits(key).are_exceeded(inbox.used_slots() + extra_slots, inbox.used_bytes(), bytes)
     }
 
     /// Whether a log lacks capacity for a message of `bytes` bytes plus `extra_slots` slots.
@@ -191,9 +229,9 @@ impl Catalog {
         self.destinations.get(key).config.as_ref().map_or_else(InboxSettings::default, |config| config.settings)
     }
 
-    /// By how many messages and bytes a log that drops its oldest messages exceeds its limits.
+    /// By how many messages and bytes a log that drops its oldest messages exceeds its own limits.
     pub(crate) fn excess(&self, key: u32) -> (u64, u64) {
-        let limits = self.limits(key);
+        let limits = self.shrinking_limits(key);
         let destination = self.destinations.get(key);
         if limits.overflow != Overflow::DropOldest {
             return (0, 0);

@@ -151,6 +151,9 @@ impl Found {
 
     /// Decides on all copies. `load` is given the key of each target. Returns `None` if the message must wait.
     pub fn plan(&self, catalog: &Catalog, load: impl Fn(u32) -> Load) -> Option<Route> {
+        if self.full_logs(catalog, &load).next().is_some() {
+            return None;
+        }
         let mut route = Route::to_logs_of(self);
         for target in &self.targets {
             match target.verdict(catalog, load(target.key)) {
@@ -161,10 +164,24 @@ impl Found {
         Some(route)
     }
 
-    /// The keys of the targets because of which there is no [plan](Self::plan).
-    pub fn waits_for(&self, catalog: &Catalog, load: impl Fn(u32) -> Load) -> impl Iterator<Item = u32> {
+    /// The keys of the targets and logs because of which there is no [plan](Self::plan).
+    pub fn waits_for(&self, catalog: &Catalog, load: impl Fn(u32) -> Load + Copy) -> impl Iterator<Item = u32> {
         let waits = move |target: &&Target| matches!(target.verdict(catalog, load(target.key)), Verdict::Wait);
-        self.targets.iter().filter(waits).map(|target| target.key)
+        self.targets.iter().filter(waits).map(|target| target.key).chain(self.full_logs(catalog, load))
+    }
+
+    /// The keys of the logs that are at a quota. They neither miss a message nor drop an older one, so the message must wait.
+    pub fn full_logs(&self, catalog: &Catalog, load: impl Fn(u32) -> Load) -> impl Iterator<Item = u32> {
+        self.logs.iter().copied().filter(move |key| {
+            let Load { bytes, extra, .. } = load(*key);
+            catalog.is_topic_full(*key, bytes + extra.1, extra.0)
+        })
+    }
+
+    /// Whether a message with this `load` would have to wait however much were removed, because it alone exceeds a limit.
+    pub fn never_fits(&self, catalog: &Catalog, load: Load) -> bool {
+        let rejecting = self.targets.iter().filter(|it| it.holds_up_publishers()).map(|it| it.key);
+        rejecting.chain(self.full_logs(catalog, |_| load)).any(|key| catalog.is_too_small(key, load.bytes))
     }
 }
 

@@ -161,9 +161,10 @@ fn judge(
     let verdicts = Vec::from_iter(found.targets.iter().map(|target| (*target, target.verdict(catalog, load))));
     let mut route = Route::to_logs_of(found);
     verdicts.iter().for_each(|(target, verdict)| route.add(*target, *verdict));
+    let full_logs = FxHashSet::from_iter(found.full_logs(catalog, |_| load));
     let admitted = if found.is_incomplete || found.targets.len() > FANOUT_MAX {
         Err(SendRejection::TooManyInboxes { inboxes: found.targets.len() as u32, limit: FANOUT_MAX as u32 })
-    } else if verdicts.iter().any(|(_, verdict)| *verdict == Verdict::Wait) {
+    } else if !full_logs.is_empty() || verdicts.iter().any(|(_, verdict)| *verdict == Verdict::Wait) {
         Err(if is_to_topic { SendRejection::SubscriberFull } else { SendRejection::QueueFull })
     } else {
         admit(catalog, grants, &mut route, load.bytes)
@@ -180,8 +181,12 @@ fn judge(
         };
         (target.key, outcome)
     });
-    let judged = outcomes.chain(found.logs.iter().map(|key| (*key, DryRunOutcome::Retained))).map(|(key, outcome)| {
-        Judged { log: catalog.destinations.get(key).log_id(), outcome, is_offline: catalog.is_offline(key) }
+    let in_log =
+        |key: u32| if full_logs.contains(&key) { DryRunOutcome::BlocksPublisher } else { DryRunOutcome::Retained };
+    let judged = outcomes.chain(found.logs.iter().map(|key| (*key, in_log(*key)))).map(|(key, outcome)| Judged {
+        log: catalog.destinations.get(key).log_id(),
+        outcome,
+        is_offline: catalog.is_offline(key),
     });
     (judged.collect(), admitted.err())
 }
