@@ -100,9 +100,11 @@ enum Command {
     Enable(Target),
     /// Delete a user with its tokens, and end whatever acts for it
     ///
-    /// Its MQTT sessions, producers, consumers, reply inboxes, cursors and delayed messages end. So do the subscriptions,
-    /// bindings, schedules and dead-letter routes that it alone owns, unless they are handed over. Its clients, queues and
-    /// topics stay.
+    /// Its MQTT sessions, producers, consumers, reply inboxes and cursors end. So do the subscriptions, bindings, schedules and
+    /// dead-letter routes that it alone owns, unless they are handed over. Its clients, queues and topics stay.
+    ///
+    /// Its delayed messages are still delivered, also those that wait for a permission. To cancel them, disable the user first and
+    /// run `restante usage delete delayed-messages --user NAME`.
     Delete {
         #[command(flatten)]
         target: Target,

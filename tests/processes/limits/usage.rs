@@ -108,7 +108,10 @@ fn usage_adds_up_and_every_kind_can_be_listed_and_deleted() {
     assert_eq!(ann.http.expect("DELETE", &mail, Value::Null, 200)["removed"], 1);
 
     let cli = |line: &str| root.cli(&format!("{line} --namespace acme"));
-    cli("user delete ann").fails(2, "2 cursors, 1 delayed message, and stop these, unless you pass --hand-over-to USER:\n  subscription of queue jobs to news");
+    cli("user delete ann").fails(
+        2,
+        "2 cursors, and stop these, unless you pass --hand-over-to USER:\n  subscription of queue jobs to news",
+    );
     cli("usage delete cursors").fails(2, "would delete 2 cursors");
     cli("usage delete cursors nothing --yes").fails(3, "no cursors match");
     cli("usage delete users --yes").fails(2, "give a NAME");

@@ -115,7 +115,7 @@ impl Resource {
 
     /// Whether objects of this kind act for their user, and so are deleted with it. The others stay.
     pub fn ends_with_user(self) -> bool {
-        self <= Self::Cursors || self == Self::DelayedMessages
+        self <= Self::Cursors
     }
 
     /// Whether [`Operation::DeleteObjects`](crate::request::operation::Operation::DeleteObjects) accepts this kind. Users, roles

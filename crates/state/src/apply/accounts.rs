@@ -110,7 +110,7 @@ pub(super) fn end_deleted(logs: &mut Logs<'_>, emit: EffectSink<'_>) -> io::Resu
         }
         // The sweep is started once, after the sessions have turned their wills into delayed messages.
         let record = logs.catalog.accounts.get(owner).map(|account| &account.record);
-        if record.is_some_and(|it| it.has_uncancelled_messages()) {
+        if record.is_some_and(|it| it.has_uncancelled_messages() && logs.catalog.cancels_messages_of(&it.actor)) {
             logs.catalog.update_account(owner, |record| record.cancelled_below = Id(u64::MAX));
             logs.catalog.sweep_from(Deadline(0));
         }

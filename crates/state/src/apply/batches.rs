@@ -179,7 +179,13 @@ fn apply_command(
         }
         Command::DeclareZone { zone } => logs.catalog.servers.declare_zone(context.origin.replica_id, zone),
         Command::DeclareKey(key) => logs.catalog.servers.declare_key(context.origin.replica_id, key),
-        Command::RaiseFeatureLevel { level } => logs.catalog.raise_level(level)?,
+        Command::RaiseFeatureLevel { level } => {
+            let rules = logs.catalog.rules();
+            logs.catalog.raise_level(level)?;
+            if logs.catalog.rules().keeps_messages_of_deleted_users() != rules.keeps_messages_of_deleted_users() {
+                logs.catalog.recheck_deleted_senders();
+            }
+        }
         Command::AdvanceSchedule(step) => schedules::advance(logs, context, step, emit)?,
         Command::TierMessages { log, object } => logs.tier_messages(LogId(log.0), object)?,
         Command::Tick => producers::tick(logs, emit),

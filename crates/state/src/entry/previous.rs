@@ -210,4 +210,9 @@ impl Rules {
     pub fn drops_for_quotas(self) -> bool {
         self.is_before_0_5
     }
+
+    /// 0.4 cancels the delayed messages of a user that is deleted.
+    pub fn keeps_messages_of_deleted_users(self) -> bool {
+        !self.is_before_0_5
+    }
 }

@@ -194,7 +194,7 @@ impl Logs<'_> {
         let Some(kept) = self.index.jobs.cancelled_job(log, id)? else { return Ok(false) };
         let sender = kept.sender.map(Acting::new);
         let ends_with_sender = sender.as_ref().is_some_and(|it| {
-            self.catalog.access.is_deleted(&it.actor)
+            self.catalog.cancels_messages_of(&it.actor)
                 || self.catalog.accounts.get(it.principal).is_some_and(|it| kept.span.run < it.record.cancelled_below)
         });
         if has_failed_dependency

@@ -5,7 +5,8 @@
 //! truncated to the oldest registrations if they exceed the fan-out limit by then.
 //!
 //! A message whose sender lacks the permission for it when it is due is **suspended**: it stays scheduled, at a deadline
-//! that is never reached. A **sweep** over the timers resumes such messages, and cancels those of deleted users.
+//! that is never reached. A **sweep** over the timers resumes such messages, and cancels those of an account on request, or
+//! with their namespace. A message outlives its sender.
 //!
 //! A due publish is also suspended while a subscriber that must not be skipped has no share left for it. It is then tried
 //! again with a backoff.
@@ -49,8 +50,7 @@ impl Logs<'_> {
             self.index.due.remove([schedule, message])?;
             self.budget.spend(turn, 1);
             // A will has no publish ack, and would be false if it came late.
-            let is_will =
-                delayed.to.namespace().is_some() && self.index.runs.get(delayed.span.run)?.sequence == Sequence(0);
+            let is_will = self.is_will(&delayed)?;
             let is_permitted = self.is_permitted(&delayed)?;
             let is_cancelled =
                 self.is_cancelled(&delayed) || (is_will && (!is_permitted || self.is_overdrawn(&delayed)));

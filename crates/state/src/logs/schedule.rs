@@ -113,7 +113,11 @@ impl Logs<'_> {
     /// Whether the message was deleted with the other objects of its account.
     pub(super) fn is_cancelled(&self, delayed: &Delayed) -> bool {
         let account = delayed.owner.and_then(|owner| self.catalog.accounts.get(owner));
-        self.is_marked(delayed) || account.is_some_and(|it| self.catalog.access.is_deleted(&it.record.actor))
+        self.is_marked(delayed) || account.is_some_and(|it| self.catalog.cancels_messages_of(&it.record.actor))
+    }
+
+    pub(super) fn is_will(&self, delayed: &Delayed) -> io::Result<bool> {
+        Ok(delayed.to.namespace().is_some() && self.index.runs.get(delayed.span.run)?.sequence == Sequence(0))
     }
 
     pub(super) fn is_marked(&self, delayed: &Delayed) -> bool {
@@ -121,10 +125,15 @@ impl Logs<'_> {
         account.is_some_and(|it| delayed.span.run < it.record.cancelled_below)
     }
 
-    /// Whether the sender could send the message now. That its credential has expired does not count.
+    /// Whether the sender could send the message now. That its credential has expired does not count. A message whose sender was
+    /// deleted needs no permission, unless it is a will.
     pub(super) fn is_permitted(&self, delayed: &Delayed) -> io::Result<bool> {
         let Some(account) = delayed.owner.and_then(|owner| self.catalog.accounts.get(owner)) else { return Ok(true) };
-        let grants = self.catalog.access.grants_of_actor(&account.record.actor);
+        let sender = &account.record.actor;
+        if self.catalog.access.is_deleted(sender) && !self.catalog.cancels_messages_of(sender) {
+            return self.is_will(delayed).map(|is_will| !is_will);
+        }
+        let grants = self.catalog.access.grants_of_actor(sender);
         Ok(match delayed.to {
             DelayedTo::Log(log) => {
                 self.catalog.owner_of(log).map(|key| self.catalog.destinations.get(key)).is_none_or(|to| {

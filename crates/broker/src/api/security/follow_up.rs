@@ -13,14 +13,8 @@ use crate::api::session::RequestSession;
 use crate::request_error::RequestError;
 
 /// The kinds of objects whose end loses messages, or stops those that would have come.
-const REPORTED_KINDS: [Resource; 6] = [
-    Resource::Sessions,
-    Resource::Subscriptions,
-    Resource::DeadLetterRoutes,
-    Resource::Schedules,
-    Resource::Cursors,
-    Resource::DelayedMessages,
-];
+const REPORTED_KINDS: [Resource; 5] =
+    [Resource::Sessions, Resource::Subscriptions, Resource::DeadLetterRoutes, Resource::Schedules, Resource::Cursors];
 
 /// Work that is due once a command has succeeded.
 enum Work {

@@ -93,7 +93,7 @@ const deleteUser = (name) =>
     ask({
       title: `Delete the user ${name}?`,
       body: html`
-        <p>Its tokens are revoked. Its connections, sessions, cursors and delayed messages end. It cannot be undone.</p>
+        <p>Its tokens are revoked. Its connections, sessions and cursors end. Its delayed messages are still delivered. It cannot be undone.</p>
         ${stopping.length > 0 && html`<p>These stop unless you hand them over:</p><ul>${stopping.map((it) => html`<li>${it}</li>`)}</ul>`}`,
       fields: stopping.length > 0 ? [heir] : [],
       confirm: "Delete",

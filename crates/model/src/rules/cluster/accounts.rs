@@ -181,7 +181,13 @@ impl Model {
             let ends_all = !self.namespaces.contains_key(&owner.namespace);
             let mut kinds =
                 Resource::ALL.into_iter().filter(|it| it.is_deletable() && (ends_all || it.ends_with_user()));
-            kinds.any(|kind| self.delete_matching(owner, kind, None, u64::MAX).1)
+            let is_stopped = kinds.any(|kind| self.delete_matching(owner, kind, None, u64::MAX).1);
+            // Once the sweep for its delayed messages has started, a new feature level does not save them.
+            if !is_stopped && self.is_before_0_5() && self.scheduled.values().any(|it| it.owner.as_ref() == Some(owner))
+            {
+                self.cancelled_below.put((*owner).clone(), Id(u64::MAX));
+            }
+            is_stopped
         });
         self.next_ending = NamespaceId(stopped.map_or(0, |owner| owner.namespace.0.wrapping_add(1)));
         self.ending_namespaces.remove_where(|it| it.topics.is_empty() && it.last_values.is_empty());

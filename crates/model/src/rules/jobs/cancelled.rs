@@ -147,7 +147,7 @@ impl Model {
         let node = self.nodes.get(&job).filter(|node| node.ended == Some(JobState::Cancelled)).cloned();
         let waiter = node.as_ref().and_then(|it| it.waiter.as_ref()).filter(|it| it.end != Some(WaitEnd::Complete));
         let ends_with_sender = self.cancelled_jobs[&key].sender.as_ref().is_some_and(|it| {
-            self.is_deleted(it) || self.cancelled_below.get(&Owner::of(it)).is_some_and(|below| id < *below)
+            self.cancels_messages_of(it) || self.cancelled_below.get(&Owner::of(it)).is_some_and(|below| id < *below)
         });
         if ends_with_sender
             || waiter.is_some_and(|it| it.progress().failed > 0 && it.wait.on_failure != OnFailure::Run)

@@ -8,6 +8,7 @@ use restante_proto::messaging::mqtt_topic::is_reserved;
 use restante_proto::messaging::sharing::Address;
 use restante_proto::request::operation::Outcome;
 use restante_proto::request::query::Counters;
+use restante_proto::security::auth::Actor;
 use restante_proto::{ErrorCode, Id, NamespaceId, Sequence, Timestamp, limits};
 
 use crate::needs::to_send;
@@ -98,8 +99,13 @@ impl Model {
     pub(in crate::rules) fn is_cancelled(&self, delayed: &Delayed) -> bool {
         delayed.owner.as_ref().is_some_and(|owner| {
             self.cancelled_below.get(owner).is_some_and(|id| delayed.stored.message.id < *id)
-                || self.is_deleted(&self.accounts[owner])
+                || self.cancels_messages_of(&self.accounts[owner])
         })
+    }
+
+    /// Whether the delayed messages of `sender` end with its account. They outlive a user, but not their namespace.
+    pub(in crate::rules) fn cancels_messages_of(&self, sender: &Actor) -> bool {
+        self.is_deleted(sender) && (self.is_before_0_5() || !self.namespaces.contains_key(&sender.namespace))
     }
 
     /// Whether delayed messages were deleted with their account, and have yet to be removed.
@@ -107,8 +113,13 @@ impl Model {
         self.scheduled.values().any(|delayed| self.is_cancelled(delayed))
     }
 
-    /// Whether the sender could send the message now. That its credential has expired does not count.
+    /// Whether the sender could send the message now. That its credential has expired does not count. A message whose sender was
+    /// deleted needs no permission, unless it is a will.
     pub(in crate::rules) fn is_permitted(&self, delayed: &Delayed) -> bool {
+        let sender = delayed.owner.as_ref().map(|owner| &self.accounts[owner]);
+        if sender.is_some_and(|it| self.is_deleted(it) && !self.cancels_messages_of(it)) {
+            return delayed.destination.is_some() || delayed.stored.message.sequence != Sequence(0);
+        }
         if let Some((id, owner)) = delayed.exchange.zip(delayed.owner.as_ref()) {
             return self.exchanges.get(&id).is_some_and(|it| self.may_publish(&self.accounts[owner], &it.name, ""));
         }

@@ -89,7 +89,7 @@ impl AccountRecord {
         (self.actor.namespace, AccountUser::of(&self.actor))
     }
 
-    /// Whether it has delayed messages that the deletion of its user or namespace has yet to cancel.
+    /// Whether it has delayed messages that are not marked to end with it.
     pub fn has_uncancelled_messages(&self) -> bool {
         self.delayed.count > 0 && self.cancelled_below.0 != u64::MAX
     }

@@ -248,7 +248,9 @@ impl Catalog {
                 self.accounts.get(*owner).filter(|it| self.access.is_deleted(&it.record.actor))?;
             let ends_all = !self.access.namespaces.contains_key(&record.actor.namespace);
             let must_end = |kind: Resource| match kind {
-                Resource::DelayedMessages => record.has_uncancelled_messages(),
+                Resource::DelayedMessages => {
+                    record.has_uncancelled_messages() && self.cancels_messages_of(&record.actor)
+                }
                 _ => totals.of(kind).count > 0 && kind.is_deletable() && (ends_all || kind.ends_with_user()),
             };
             Some((record.key(), *owner, Resource::ALL.into_iter().any(must_end)))
@@ -265,6 +267,14 @@ impl Catalog {
     /// Has the sweep visit the delayed messages that are due at `deadline` or later.
     pub(crate) fn sweep_from(&mut self, deadline: Deadline) {
         self.sweep = self.sweep.into_iter().chain([[deadline.0, 0, 0]]).min();
+    }
+
+    /// Has the users whose deletion is unfinished checked again, because their delayed messages now stay.
+    pub(crate) fn recheck_deleted_senders(&mut self) {
+        if !self.accounts.ending.is_empty() {
+            self.accounts.changed.extend(self.accounts.ending.values());
+            self.recheck_suspended();
+        }
     }
 
     /// Has the suspended messages and the waiting dead letters checked again, because a user may have gained a permission.

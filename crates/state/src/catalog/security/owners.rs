@@ -39,6 +39,13 @@ impl Catalog {
         !self.access.is_deleted(actor) && claims.is_none_or(|claims| self.utc < claims.expires_at)
     }
 
+    /// Whether the delayed messages of `sender` are being deleted with its account. They outlive a user, but not their namespace.
+    pub(crate) fn cancels_messages_of(&self, sender: &Actor) -> bool {
+        self.access.is_deleted(sender)
+            && !(self.rules().keeps_messages_of_deleted_users()
+                && self.access.namespaces.contains_key(&sender.namespace))
+    }
+
     /// The co-owners `others` with `acting` added, or `None` if `acting` already owns the object.
     pub(crate) fn co_owners_with(&self, owner: Principal, others: &CoOwners, acting: &Acting) -> Option<CoOwners> {
         others.lack(acting, owner).then(|| others.with(acting, |it| self.is_current(it)))

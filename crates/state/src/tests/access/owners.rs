@@ -158,6 +158,27 @@ fn delayed_message_waits_while_its_sender_lacks_the_permission() {
 }
 
 #[test]
+fn delayed_messages_outlive_their_sender_even_if_they_were_suspended() {
+    let mut fixture = Fixture::default();
+    let ann = fixture.stored_user("ann", &["send client:bob", "publish topic:news"]);
+    let inbox = fixture.register("bob");
+    fixture.subscribe_as(&server(DEFAULT), "bob", "news");
+    for (to, delay_ms) in [(Target::Client("bob"), 5), (Target::Client("bob"), 1000), (Target::Topic("news"), 1000)] {
+        let producer = fixture.open_as(&ann);
+        fixture.send_as(&ann, producer, to, SendOptions { delay_ms, ..SendOptions::default() });
+    }
+    fixture.set_roles("ann", &[]);
+    fixture.pass(10);
+    assert_eq!(fixture.account(&ann).suspended_messages, 1);
+
+    fixture.change(DEFAULT, AccessChange::DeleteUser { user: name("ann") }).unwrap();
+    fixture.pass(10);
+    assert_eq!(fixture.pending(inbox).len(), 1);
+    fixture.pass(1000);
+    assert_eq!(fixture.pending(inbox).len(), 3);
+}
+
+#[test]
 fn cancelled_delayed_job_still_needs_its_senders_permission_after_a_retry() {
     let mut fixture = Fixture::default();
     let ann = fixture.stored_user("ann", &["send queue:jobs"]);
@@ -231,7 +252,7 @@ fn deleting_a_user_ends_what_acts_for_it_and_frees_the_names() {
     fixture.change(DEFAULT, AccessChange::CreateUser { user: name("ann"), roles: vec![name("admin")] }).unwrap();
     fixture.pass(10);
     fixture.publish("news");
-    assert_eq!(fixture.pending(inbox), []);
+    assert_eq!(fixture.pending(inbox).len(), 1, "only the delayed message arrives");
     let kinds = Vec::from_iter(fixture.account(&ann).usage.kinds.iter().map(|it| it.kind));
     assert_eq!(kinds, [Resource::RetainedTopics, Resource::Topics, Resource::OperationResults]);
     fixture.connect(&eve, "device", None).unwrap();
