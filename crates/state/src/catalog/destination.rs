@@ -348,7 +348,7 @@ impl Destination {
         }
     }
 
-    /// The offset of the last [spared](Spared) message, or 0.
+    /// The offset of the last message that keeps its TTL from before a policy shortened it, or 0. See [`Spared`].
     pub(crate) fn spared_up_to(&self) -> u64 {
         self.queue().and_then(|queue| queue.spared).map_or(0, |spared| spared.up_to)
     }

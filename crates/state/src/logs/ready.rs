@@ -291,7 +291,8 @@ impl Logs<'_> {
         Ok(found)
     }
 
-    /// When the `oldest` unleased message of a log reaches its age limit. If it is spared, also when the first other one does.
+    /// Returns the messages that expire next by age, each with its deadline. The first is `oldest`, the oldest unleased message.
+    /// If that still has the TTL from before a policy shortened it, the second is the oldest one with the new TTL.
     pub(super) fn age_deadlines(&self, key: u32, oldest: &Located) -> io::Result<[Option<(Located, Time)>; 2]> {
         let destination = self.catalog.destinations.get(key);
         let deadline_of = |found: Option<Located>| -> io::Result<Option<(Located, Time)>> {

@@ -27,7 +27,8 @@ pub struct TopicStorage {
     pub local_floor: Offset,
     /// What the messages on disk count against the topic's size limit, in bytes. It is 0 if they cannot be tiered.
     pub tierable_bytes: u64,
-    /// How many of those bytes may stay on disk. More would bring the topic near a quota, at which it rejects publishes.
+    /// The value of `tierable_bytes` above which messages are moved to the object store. It is half of the topic's quota, because
+    /// at the quota the topic rejects publishes.
     pub local_bytes_max: u64,
 }
 

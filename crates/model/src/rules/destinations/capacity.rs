@@ -60,7 +60,8 @@ impl Destination {
         self.messages.iter().find(|(_, it)| !it.is_leased()).map(|(offset, it)| (*offset, it.entered_at))
     }
 
-    /// The messages that its age limit removes next, and when: the oldest unleased ones of those that are spared, and of the others.
+    /// The messages that expire next by age, each with its deadline: the oldest unleased one that keeps its TTL from before a
+    /// policy shortened it, and the oldest one with the current TTL.
     pub(in crate::rules) fn age_deadlines(&self) -> Vec<(Offset, Time)> {
         let max_age_ms = self.queue.settings.ttl_ms.or(self.topic.retention.max_age_ms);
         let (up_to, own_ms) = self.queue.spared.unwrap_or_default();

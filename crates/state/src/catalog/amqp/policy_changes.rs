@@ -50,8 +50,8 @@ impl Destination {
             && self.retry_policy().max_attempts == Some(restante_proto::limits::DELIVERY_LIMIT_DEFAULT + 1)
     }
 
-    /// The messages that are spared once a policy has given the queue this TTL. If some are spared already, the later ones join
-    /// them, and all get the longer TTL.
+    /// Returns which stored messages keep their current TTL if a policy sets the queue's TTL to `new_ttl_ms`. Only one earlier TTL
+    /// is recorded, so after several changes all of those messages get the longest.
     pub fn spared_from(&self, new_ttl_ms: Option<u64>) -> Option<Spared> {
         let queue = self.queue()?;
         let old_ttl_ms = queue.settings.ttl_ms;
