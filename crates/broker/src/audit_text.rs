@@ -123,6 +123,7 @@ pub(crate) fn describe_administration(command: &Command<'_>) -> Option<String> {
         | Operation::ReadClock
         | Operation::Register { .. }
         | Operation::Subscribe { .. }
+        | Operation::SetSubscription { .. }
         | Operation::TakeDigest => return None,
     })
 }
@@ -154,6 +155,7 @@ fn describe_routing(connection: Option<ConnectionId>, change: &RoutingChange) ->
         RoutingChange::Unbind(binding) => format!("delete the {}", SharedObject::Binding(binding.clone())),
         RoutingChange::CloseConnection(id) if connection != Some(*id) => format!("close AMQP connection {id}"),
         RoutingChange::Bind(_)
+        | RoutingChange::AnnounceAcks { .. }
         | RoutingChange::CancelConsumer(_)
         | RoutingChange::CloseConnection(_)
         | RoutingChange::DeclareExchange { .. }
@@ -176,7 +178,7 @@ pub(crate) fn describe(change: &AccessChange) -> String {
             format!("create user {user} with a password hash and roles {}", list(roles))
         }
         AccessChange::ImportPassword { user, .. } => format!("set the password hash of user {user}"),
-        AccessChange::DeleteUser { user } => format!("delete user {user}"),
+        AccessChange::DeleteUser { user, .. } => format!("delete user {user}"),
         AccessChange::CreateRole { role, permissions } => {
             format!("create role {role} with permissions {}", list(permissions))
         }

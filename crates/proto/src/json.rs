@@ -8,27 +8,28 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::Timestamp;
 use crate::request::query::{Rates, Stats};
 
-/// Implements the serde traits for a struct as if the fields of its member `$member` were its own.
+/// Implements the serde traits for a struct as if the fields of its member `$member` were its own. The counters after `;` were added in
+/// 0.5.
 macro_rules! flatten {
-    ($outer:ident { $($before:ident)* [$member:ident: $inner:ident { $($field:ident)* }] $($after:ident)* }) => {
+    ($outer:ident { $($before:ident)* [$member:ident: $inner:ident { $($field:ident)* }]; $($added:ident)* }) => {
         #[allow(non_camel_case_types, reason = "each field has a type parameter of its name, which is inferred")]
         const _: () = {
             #[derive(Serialize, Deserialize)]
-            struct Flat<$($before,)* $($field,)* $($after,)*> {
-                $($before: $before,)* $($field: $field,)* $($after: $after,)*
+            struct Flat<$($before,)* $($field,)*> {
+                $($before: $before,)* $($field: $field,)* $(#[serde(default, with = "crate::release::v0_5")] $added: u64,)*
             }
 
             impl Serialize for $outer {
                 fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                    let Self { $($before,)* $member: $inner { $($field,)* }, $($after,)* } = self;
-                    Flat { $($before,)* $($field,)* $($after,)* }.serialize(serializer)
+                    let Self { $($before,)* $member: $inner { $($field,)* }, $($added,)* } = self;
+                    Flat { $($before,)* $($field,)* $($added: *$added,)* }.serialize(serializer)
                 }
             }
 
             impl<'de> Deserialize<'de> for $outer {
                 fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                    let Flat { $($before,)* $($field,)* $($after,)* } = Flat::deserialize(deserializer)?;
-                    Ok(Self { $($before,)* $member: $inner { $($field,)* }, $($after,)* })
+                    let Flat { $($before,)* $($field,)* $($added,)* } = Flat::deserialize(deserializer)?;
+                    Ok(Self { $($before,)* $member: $inner { $($field,)* }, $($added,)* })
                 }
             }
         };
@@ -37,7 +38,8 @@ macro_rules! flatten {
 
 flatten!(Stats {
     ready in_flight blocked retrying delayed bytes oldest_age_ms consumers pollers counters
-    [rates: Rates { received_per_minute acked_per_minute }]
+    [rates: Rates { received_per_minute acked_per_minute }];
+    suspended
 });
 
 /// A [`Timestamp`] that JSON has in RFC 3339.

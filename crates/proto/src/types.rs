@@ -412,9 +412,11 @@ pub struct Quotas {
     /// Maximum number of bytes that all namespaces together may store, if there is one.
     pub storage_bytes: Option<u64>,
     /// Maximum size in bytes up to which publishes are stored for one MQTT session that is offline. A shared subscription
-    /// whose members are all offline counts as one session.
+    /// whose members are all offline counts as one session. No limit is `u64::MAX`, which is null in JSON.
+    #[serde(with = "crate::json::limit")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
     pub offline_session_bytes: u64,
-    /// The same for all offline sessions together. Each gets a share of it.
+    /// The same for all offline sessions together, with the messages that are held for suspended routes. Each gets a share of it.
     pub offline_bytes: u64,
     /// What a publish at QoS 1 or 2 does if an offline session has reached one of its limits.
     pub offline_when_full: WhenFull,

@@ -51,7 +51,7 @@ fn review_step(
     let mut work = WorkLimits::default().budget();
     while !work.is_spent() {
         after = registry.blocked.review_next(after, |Blocked { actor, message, .. }| {
-            let has_room = state.promise_room(actor, (&message.to.target(), &message.content), promised, &mut work);
+            let has_room = state.promise_room((actor, restante_proto::Id(0)), (&message.to.target(), &message.content), promised, &mut work);
             runtime::probe(if has_room { Probe::BlockedPublisherResumed } else { Probe::BlockedPublisherKeptWaiting });
             has_room
         })?;

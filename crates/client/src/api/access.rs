@@ -192,7 +192,7 @@ impl Access {
     /// # Errors
     /// `NotFound`.
     pub async fn delete_user(&self, user: &str) -> Result<(), Error> {
-        self.change(AccessChange::DeleteUser { user: Name::new(user)? }).await
+        self.change(AccessChange::DeleteUser { user: Name::new(user)?, also: Default::default() }).await
     }
 
     /// Describes a user.

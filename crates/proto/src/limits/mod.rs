@@ -307,8 +307,22 @@ pub const INBOX_MESSAGES_DEFAULT: u64 = u64::MAX;
 pub const INBOX_BYTES_DEFAULT: u64 = 1 << 30;
 /// `restante serve` bootstraps a cluster with a quota of pending bytes per inbox of the free disk space divided by this.
 pub const INBOX_DISK_DIVISOR: u64 = 4;
-/// Default quota of pending bytes per offline session.
-pub const OFFLINE_SESSION_BYTES_DEFAULT: u64 = 64 << 20;
+/// Default quota of pending bytes per offline session: none but its share of the quota of all.
+pub const OFFLINE_SESSION_BYTES_DEFAULT: u64 = u64::MAX;
+/// A session without an expiry can be ended to make room once it has been offline for this many milliseconds.
+pub const SESSION_EVICTION_MS: u64 = 7 * 24 * 3_600_000;
+/// The share of the quota on the bytes of offline sessions, or on clients, from which such sessions are ended, in percent.
+pub const SESSION_EVICTION_PERCENT: u64 = 90;
+/// The publishes that precede a waiting AMQP ack may exceed a limit by that limit divided by this.
+pub const ACK_MARGIN_DIVISOR: u64 = 16;
+/// That margin is at least this many messages.
+pub const ACK_MARGIN_MESSAGES_MIN: u64 = 16;
+/// Beyond the margin, publishes that only replace the messages of waiting acks may exceed a limit by this many messages.
+pub const ACK_CREDIT_MESSAGES_MAX: u64 = 65_536;
+/// The same in bytes.
+pub const ACK_CREDIT_BYTES_MAX: u64 = 64 << 20;
+/// Maximum number of acks in one [`RoutingChange::AnnounceAcks`](crate::routing::RoutingChange::AnnounceAcks).
+pub const ANNOUNCED_ACKS_MAX: u64 = 4096;
 /// Default quota of pending bytes of all offline sessions if the size of the disk is unknown. Otherwise it is that of one
 /// inbox.
 pub const OFFLINE_BYTES_DEFAULT: u64 = INBOX_BYTES_DEFAULT;

@@ -57,12 +57,14 @@ impl ClusterQuota {
     /// The value as its flag accepts it.
     pub fn flag_value(self) -> String {
         match self {
+            Self::InboxMessages(None) | Self::StorageBytes(None) | Self::OfflineSessionBytes(u64::MAX) => {
+                "none".to_owned()
+            }
             Self::StorageBytes(Some(bytes)) | Self::OfflineSessionBytes(bytes) | Self::OfflineBytes(bytes) => {
                 bytes.to_string()
             }
             Self::OfflineWhenFull(policy) => policy.name().to_owned(),
             Self::OfflineQos0(is_stored) => is_stored.to_string(),
-            Self::InboxMessages(None) | Self::StorageBytes(None) => "none".to_owned(),
             Self::InboxBytes(count) | Self::InboxMessages(Some(count)) | Self::Clients(count) => count.to_string(),
             Self::ProducersPerClient(count) | Self::ProducerMaxInFlight(count) => count.to_string(),
             Self::ProducerIdleMs(ms) | Self::IdempotencyWindowMs(ms) => format!("{ms}ms"),

@@ -399,9 +399,10 @@ impl<'de> Deserialize<'de> for SendOptions {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum WhenFull {
-    /// The publish is rejected, and no subscriber gets it. A delayed publish that was accepted exceeds the limit instead.
+    /// The publish is rejected, and no subscriber gets it. An AMQP publisher and a bridge wait instead. A delayed publish that was
+    /// accepted exceeds the limit.
     Reject,
-    /// This subscriber misses the message, which the publish ack and the subscriber's counters show.
+    /// This subscriber misses the message, which the publish ack, the subscriber's counters and one of its deliveries show.
     #[default]
     Skip,
 }

@@ -372,7 +372,7 @@ pub enum LeaseStatus {
     Backpressure,
 }
 
-/// What has happened to a message that is not on its first delivery.
+/// What has happened to a message that is not on its first delivery, or that reports a gap.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     /// Number of earlier deliveries, wherever the message was then.
@@ -392,13 +392,22 @@ pub struct History {
     /// Whether the message is a last value that an operator has deleted. Only the buffer of a bridge gets such a copy.
     #[serde(default, with = "crate::release::v0_4")]
     pub is_cleared: bool,
+    /// Number of publishes that this inbox or queue has missed just before or after the message, because it was past its limit or its
+    /// route was suspended. Each missed message is counted in one delivery.
+    #[serde(default, with = "crate::release::v0_5")]
+    pub missed: u64,
 }
 
 impl History {
+    /// Whether it reports a gap, and nothing has happened to the message itself.
+    pub fn is_only_gap(&self) -> bool {
+        self.missed > 0 && *self == Self { missed: self.missed, ..Self::default() }
+    }
+
     /// An upper bound on the encoded size, in bytes.
     pub fn bytes(&self) -> usize {
         let dead_letter = self.dead_letter.as_ref();
-        48 + self.last_error.as_ref().map_or(0, String::len)
+        58 + self.last_error.as_ref().map_or(0, String::len)
             + self.rerouted.as_deref().map_or(0, Rerouted::bytes)
             + dead_letter.map_or(0, |dead| limits::NAME_BYTES_MAX + dead.error.as_ref().map_or(0, String::len))
     }

@@ -85,6 +85,8 @@ impl Release {
             ("Operation" | "Query" | "Answer", "Bridge") | ("Query" | "Answer", "Bridges" | "Remotes") => Self::V0_4,
             ("Target", "Position") | ("SendRejection", "PositionMismatch") => Self::V0_4,
             ("ErrorCode", "NoSuchBridge") | ("JobState", "forwarded") => Self::V0_4,
+            ("Operation", "SetSubscription") | ("RoutingChange", "AnnounceAcks") => Self::V0_5,
+            ("Sweep", "HeldCopies" | "DeletedHeldCopies") => Self::V0_5,
             _ => Self::V0_2,
         }
     }

@@ -25,7 +25,7 @@ use crate::queue::{LeaseStatus, Nack, QueueSetting, RetrySetting, check_positive
 use crate::release::v0_3;
 use crate::request::command::Command;
 use crate::routing::{ConnectionId, RoutingChange, RoutingError, RoutingOutcome, is_reply_queue};
-use crate::security::access::{AccessChange, ListChange, TokenKind};
+use crate::security::access::{AccessChange, AlsoDeleted, ListChange, TokenKind};
 use crate::security::auth::TokenId;
 use crate::security::password_hash::PasswordHash;
 use crate::security::permission::{Action, Authorizer, Kind, Need, check_subscription, not_for_clients, on_address};
@@ -87,8 +87,8 @@ pub enum Operation {
         /// The last offset to move, or `None` for the end of the queue.
         up_to: Option<Offset>,
     },
-    /// Subscribes an inbox or a queue to a topic or a filter. If that subscription exists, it gets the policy, and the caller
-    /// becomes one more of its owners.
+    /// The form that [`Self::SetSubscription`] has in 0.4. That release sends [`WhenFull::Skip`] by default too, so this does not count
+    /// as choosing it.
     Subscribe {
         /// An inbox or a queue.
         subscriber: Address,
@@ -367,6 +367,16 @@ pub enum Operation {
         /// The change.
         change: Box<BridgeChange>,
     },
+    /// Subscribes an inbox or a queue to a topic or a filter. If that subscription exists, the caller becomes one more of its owners.
+    SetSubscription {
+        /// An inbox or a queue.
+        subscriber: Address,
+        /// A topic, which is created if it is missing, or a filter with wildcards.
+        filter: Name,
+        /// What a publish does if the subscriber is full. With `None`, a subscription that exists keeps its policy. A new one has
+        /// [`WhenFull::Reject`] for a queue, and [`WhenFull::Skip`] for an inbox.
+        when_full: Option<WhenFull>,
+    },
 }
 
 /// A change to the cluster's servers.
@@ -546,6 +556,11 @@ impl Operation {
                 checker.require(on_address(subscriber, Action::Manage, Action::Manage))?;
                 check_subscription(checker, filter, *when_full)
             }
+            Self::SetSubscription { subscriber, filter, when_full } => {
+                checker.require(on_address(subscriber, Action::Manage, Action::Manage))?;
+                // The default needs no further permission, because it makes publishers wait only while an owner has that.
+                check_subscription(checker, filter, when_full.unwrap_or(WhenFull::Skip))
+            }
             Self::Purge(address)
             | Self::Unsubscribe { subscriber: address, .. }
             | Self::CancelScheduled { to: address, .. } => {
@@ -634,6 +649,20 @@ impl Operation {
             },
             _ => Ok(()),
         }
+    }
+
+    /// The operation to send instead if the cluster or the server is still at the previous release, if there is one.
+    pub fn in_previous_release(&self) -> Option<Self> {
+        Some(match self.clone() {
+            Self::SetSubscription { subscriber, filter, when_full } => {
+                Self::Subscribe { subscriber, filter, when_full: when_full.unwrap_or(WhenFull::Skip) }
+            }
+            // That release deletes all of it without being asked.
+            Self::Access(AccessChange::DeleteUser { user, also }) if also != AlsoDeleted::default() => {
+                Self::Access(AccessChange::DeleteUser { user, also: AlsoDeleted::default() })
+            }
+            _ => return None,
+        })
     }
 
     /// The schedule that the operation defines.
@@ -743,6 +772,7 @@ impl Operation {
                     | RoutingChange::CloseConnection(_)
                     | RoutingChange::CancelConsumer(_)
                     | RoutingChange::TouchQueue(_)
+                    | RoutingChange::AnnounceAcks { .. }
             ),
             _ => true,
         }

@@ -552,6 +552,9 @@ pub struct Stats {
     pub counters: Counters,
     /// The recent rates.
     pub rates: Rates,
+    /// Messages that are held undelivered, because the owners of their route are disabled or their logins have expired. They count
+    /// as received when they are released.
+    pub suspended: u64,
 }
 
 impl Stats {
@@ -755,13 +758,18 @@ pub struct Subscription {
     pub subscriber_id: Id,
     /// A topic, or a filter with wildcards.
     pub filter: Name,
-    /// What a publish does if the subscriber is full.
+    /// What a publish does if the subscriber is full. The default of a queue is shown as [`WhenFull::Skip`] while none of its owners may
+    /// manage the filter.
     pub when_full: WhenFull,
-    /// Whether it is passed over, because none of its owners may subscribe to the filter. The messages count as skipped.
+    /// Whether it delivers nothing, because none of its owners may subscribe to the filter now. The messages are held if an owner is
+    /// only disabled or has an expired login. Otherwise they count as skipped.
     pub suspended: bool,
     /// The users who have made or repeated it.
     #[serde(default, with = "crate::release::v0_4")]
     pub owners: Vec<ObjectOwner>,
+    /// Whether a request has stated `when_full`. Otherwise a queue that skips keeps messages beyond its own limits, up to the cluster's.
+    #[serde(default, with = "crate::release::v0_5")]
+    pub is_stated: bool,
 }
 
 /// A named cursor of a retained topic.

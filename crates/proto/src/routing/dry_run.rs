@@ -150,7 +150,8 @@ pub enum DryRunOutcome {
     SkippedFull,
     /// The target's owner has used its share of the storage, so the target is skipped.
     SkippedShare,
-    /// The target is skipped, because all routes to it are suspended.
+    /// All routes to the target are suspended. The copy is held if an owner is only disabled or has an expired login, and skipped
+    /// otherwise.
     Suspended,
     /// The queue is at its length limit, and passes the copy on to its dead-letter exchange.
     DeadLettered,
@@ -179,7 +180,7 @@ impl DryRunTarget {
             DryRunOutcome::SkippedFull if self.is_offline => "skipped: the session is offline, and is at its limit",
             DryRunOutcome::SkippedFull => "skipped: it is full",
             DryRunOutcome::SkippedShare => "skipped: its owner has used its share of the storage",
-            DryRunOutcome::Suspended => "skipped: its route is suspended",
+            DryRunOutcome::Suspended => "not delivered: its route is suspended",
             DryRunOutcome::DeadLettered => "dead-lettered: the queue is at its length limit",
             DryRunOutcome::Delivered if self.is_offline => "stored until the offline session returns",
             DryRunOutcome::Delivered => "delivered",

@@ -22,11 +22,12 @@ pub use self::policy::{AppliedPolicy, Policy, PolicyEffect, PolicyList, PolicySc
 pub use self::rules::check_publish;
 use crate::messaging::sharing::WhenFull;
 use crate::messaging::topic::is_topic;
+use crate::queue::Tags;
 use crate::release::v0_4;
 use crate::security::ownership::ObjectOwner;
 use crate::security::permission::Kind;
 use crate::time::Timestamp;
-use crate::types::{ConsumerId, Id, Name};
+use crate::types::{ConsumerId, Id, Name, Sequence};
 
 /// Identifies a connection, and also the producer of its sends.
 pub type ConnectionId = Id;
@@ -333,6 +334,14 @@ pub enum RoutingChange {
     DeletePolicy(Name),
     /// Sets [`PolicyList::default_queue_type`]. Existing queues keep their type.
     SetDefaultQueueType(QueueType),
+    /// Says that acks of the connection wait for its earlier publishes, which a quota blocks. Those may then exceed the quota by a
+    /// [margin](crate::limits::ACK_MARGIN_DIVISOR), and by what the acks will free. Each ack is announced once.
+    AnnounceAcks {
+        /// The sequence of the last publish that precedes one of the acks.
+        up_to: Sequence,
+        /// The leases that are acked: at most [`crate::limits::ANNOUNCED_ACKS_MAX`] together.
+        acks: Vec<(ConsumerId, Tags)>,
+    },
 }
 
 /// The result of a [`RoutingChange`].
@@ -515,7 +524,7 @@ pub struct BindingInfo {
     pub binding: Binding,
     /// The user who has added it, if any.
     pub owner: Option<Name>,
-    /// Whether it matches nothing, because its owner has lost a permission.
+    /// Whether it delivers nothing, because its owner has lost a permission, is disabled or has an expired login.
     pub is_suspended: bool,
     /// All users who have added it.
     #[serde(default, with = "v0_4")]

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::limits;
 use crate::messaging::sharing::WhenFull;
+use crate::queue::Tags;
 use crate::request::operation::Admission;
 use crate::security::permission::{Action, Authorizer, Grants, Kind, Need, not_for_clients};
 use crate::types::{ErrorCode, Name, NameKind};
@@ -98,9 +99,10 @@ impl RoutingChange {
         match self {
             Self::OpenConnection { .. } => Err(not_for_clients()),
             Self::CloseConnection(id) if connection == Some(*id) => Ok(()),
-            Self::CancelConsumer(_) if connection.is_some() => Ok(()),
+            Self::CancelConsumer(_) | Self::AnnounceAcks { .. } if connection.is_some() => Ok(()),
             Self::CloseConnection(_)
             | Self::CancelConsumer(_)
+            | Self::AnnounceAcks { .. }
             | Self::SetPolicy(_)
             | Self::DeletePolicy(_)
             | Self::SetDefaultQueueType(_) => checker.require(Need::Admin),
@@ -148,6 +150,17 @@ impl RoutingChange {
                 texts.into_iter().filter(|text| !text.is_empty()).try_for_each(|text| named(text))
             }
             Self::CloseConnection(_) | Self::CancelConsumer(_) | Self::SetDefaultQueueType(_) => Ok(()),
+            Self::AnnounceAcks { acks, .. } => {
+                let count = |tags: &Tags| tags.last.0.checked_sub(tags.first.0)?.checked_add(1);
+                let total = acks.iter().try_fold(0, |sum: u64, (_, tags)| sum.checked_add(count(tags)?));
+                match total {
+                    Some(0..=limits::ANNOUNCED_ACKS_MAX) => Ok(()),
+                    _ => Err(ErrorCode::Malformed(format!(
+                        "one step announces at most {} acks",
+                        limits::ANNOUNCED_ACKS_MAX
+                    ))),
+                }
+            }
             Self::SetPolicy(policy) => named(&policy.name).and(policy.check().map_err(ErrorCode::from)),
             Self::DeclareExchange { name, declaration } => {
                 named(name)?;
@@ -180,6 +193,7 @@ impl RoutingChange {
             Self::OpenConnection { .. }
             | Self::CloseConnection(_)
             | Self::CancelConsumer(_)
+            | Self::AnnounceAcks { .. }
             | Self::DeleteExchange { .. }
             | Self::Unbind(_)
             | Self::TouchQueue(_)

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::release::v0_4;
+use crate::release::{v0_4, v0_5};
 use crate::request::query::Page;
 use crate::security::auth::{Login, TokenHash, TokenId};
 use crate::security::ownership::{Ownership, SharedObject};
@@ -23,6 +23,15 @@ pub const IMPORTED_AMQP_ADMIN: &str = "admin@rabbitmq";
 pub const APP: &str = "app";
 /// The built-in role that may see everything except messages, users and tokens, and change nothing.
 pub const MONITOR: &str = "monitor";
+
+/// What the deletion of a user ends only on request.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AlsoDeleted {
+    /// The subscriptions, bindings and schedules that have no other owner.
+    pub objects: bool,
+    /// The delayed messages and jobs that the user has sent.
+    pub delayed_messages: bool,
+}
 
 /// A change to users, roles, tokens or namespaces. It returns [`Outcome::Done`](crate::request::operation::Outcome::Done).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,9 +53,14 @@ pub enum AccessChange {
         disabled: Option<bool>,
     },
     /// Deletes a user with its tokens and the objects that [end with it](crate::limits::usage::Resource::ends_with_user).
+    /// It fails with [`ErrorCode::InUse`](crate::ErrorCode::InUse) if that would end a subscription, a binding or a schedule which `also`
+    /// does not cover.
     DeleteUser {
         /// The user's name.
         user: Name,
+        /// What may end with the user.
+        #[serde(default, with = "v0_5")]
+        also: AlsoDeleted,
     },
     /// Creates a role.
     CreateRole {

@@ -53,12 +53,7 @@ pub(super) fn delete_objects(
     let deletion = Deletion { by: context.id, as_of, turn: (Task::Delete, namespace).into() };
     match (logs.catalog.accounts.find(&(namespace, user)), key) {
         (Some(owner), None) if resource == Resource::DelayedMessages => {
-            logs.catalog.update_account(owner, |record| {
-                messages = record.delayed.count;
-                // The mark is cleared with the last message or the sweep, or it would cancel the wills of older sessions.
-                record.cancelled_below = if messages > 0 { context.id } else { Id(0) };
-            });
-            logs.catalog.sweep_from(Deadline(0));
+            messages = cancel_delayed(logs, owner, context.id);
             logs.sweep_delayed(emit)?;
         }
         (Some(owner), None) => (messages, more) = delete_all(logs, (namespace, owner), resource, deletion, emit)?,
@@ -71,16 +66,27 @@ pub(super) fn delete_objects(
     Ok(Outcome::Removed { messages, more, as_of: (more && logs.budget.is_shared()).then_some(as_of) })
 }
 
-/// Marks the accounts of a stored user that is being deleted. An administrator of the cluster can have one in every
-/// namespace.
-pub(super) fn mark_user(logs: &mut Logs<'_>, home: NamespaceId, name: &Name) {
-    let Some(subject) = logs.catalog.access.stored_subject(home, name) else { return };
+/// Has the next sweep cancel the delayed messages that `owner` has sent before the command `by`, and returns their number.
+pub(super) fn cancel_delayed(logs: &mut Logs<'_>, owner: Principal, by: Id) -> u64 {
+    let mut messages = 0;
+    logs.catalog.update_account(owner, |record| {
+        messages = record.delayed.count;
+        // The mark is cleared with the last message or the sweep, or it would cancel the wills of older sessions.
+        record.cancelled_below = if messages > 0 { by } else { Id(0) };
+    });
+    logs.catalog.sweep_from(Deadline(0));
+    messages
+}
+
+/// The accounts of a stored user. An administrator of the cluster can have one in every namespace.
+pub(super) fn accounts_of(logs: &Logs<'_>, home: NamespaceId, name: &Name) -> Vec<Principal> {
+    let Some(subject) = logs.catalog.access.stored_subject(home, name) else { return Vec::new() };
     let last = if home == NamespaceId::DEFAULT { NamespaceId(u32::MAX) } else { home };
-    for (&namespace, _) in logs.catalog.access.namespaces.range(home..=last) {
+    let found = logs.catalog.access.namespaces.range(home..=last).filter_map(|(&namespace, _)| {
         let user = AccountUser::of(&Actor { namespace, subject: Some(subject.clone()) });
-        let found = logs.catalog.accounts.find(&(namespace, user));
-        logs.catalog.accounts.changed.extend(found);
-    }
+        logs.catalog.accounts.find(&(namespace, user))
+    });
+    found.collect()
 }
 
 /// Marks the accounts in a namespace that is being deleted.

@@ -62,6 +62,7 @@ pub(crate) fn apply_batches(
     accounts::end_deleted(logs, effect)?;
     declarations::end_unused(logs, effect)?;
     super::policies::apply_pending(logs, effect)?;
+    logs.review_holders(effect)?;
     logs.update_dependents(effect)?;
     logs.review_logs(effect)?;
     routing::remove_orphans(logs);
@@ -110,6 +111,7 @@ fn apply_batch(logs: &mut Logs<'_>, entry: &Bytes, batch: &Batch, first: u32, em
                 let id = Id::at(logs.catalog.applied, ordinal as u16);
                 let context = CommandContext { entry, origin, id, acting: &acting, is_stale };
                 logs.step += 1;
+                logs.review_holders(emit)?;
                 apply_command(logs, context, command, content, emit)?;
             }
             Err(MalformedCommand(reason)) => {
@@ -184,6 +186,9 @@ fn apply_command(
             logs.catalog.raise_level(level)?;
             if logs.catalog.rules().keeps_messages_of_deleted_users() != rules.keeps_messages_of_deleted_users() {
                 logs.catalog.recheck_deleted_senders();
+            }
+            if logs.catalog.rules().shares_offline_quota() != rules.shares_offline_quota() {
+                logs.catalog.start_sharing_offline_quota();
             }
         }
         Command::AdvanceSchedule(step) => schedules::advance(logs, context, step, emit)?,

@@ -16,6 +16,9 @@ use crate::catalog::router::Route;
 use crate::entry::actor::Principal;
 use crate::logs::Logs;
 
+/// Maximum number of copies that are held for messages which are stored together.
+const HELD_AT_ONCE_MAX: u64 = 512;
+
 /// Checks that the routed `messages` of `command` fit the storage limits, given that it removes `freed` bytes. A
 /// subscriber whose owner has used its share counts as full.
 pub(super) fn admit(
@@ -27,7 +30,7 @@ pub(super) fn admit(
     for (message, _) in messages.iter() {
         freed = freed.saturating_add(check_last_value(logs, message).map_err(SendRejection::from)?);
     }
-    let Some(mut budget) = logs.catalog.budget(command.context.namespace(), None) else { return Ok(()) };
+    let Some(budget) = logs.catalog.budget(command.context.namespace(), None) else { return Ok(()) };
     let caller = command.context.principal();
     let holders =
         command.options.idempotency_key.into_iter().flat_map(|_| fanout::idempotency_key_holders(logs, command));
@@ -39,6 +42,9 @@ pub(super) fn admit(
     if total <= freed || budget.is_ample_for(total) {
         return Ok(());
     }
+    let is_of_amqp = matches!(command.to, Target::Queue(_) | Target::Exchange(_));
+    let overdraft = logs.catalog.overdraft(command.producer).filter(|_| is_of_amqp);
+    let mut budget = budget.with_overdraft(overdraft.map(|it| it.storage_credit(total)));
     if let [(message, route)] = messages {
         if freed > 0
             && message.options.last_value == Some(LastValue::Clear)
@@ -52,7 +58,7 @@ pub(super) fn admit(
             }
             return Ok(());
         }
-        for key in route.recipients.iter().chain(&route.logs) {
+        for key in route.entered().chain(&route.logs) {
             freed += evicted_bytes(logs, *key, message.bytes())?;
         }
     }
@@ -105,11 +111,17 @@ pub(super) fn fits_at_once(logs: &mut Logs<'_>, run: &Outgoing<'_>, route: &Rout
     let bytes = run.bytes();
     let cost = counted_bytes(count, bytes);
     // An offline recipient uses the common quota even if its own subscription is not limited by it.
-    let is_offline = |key: &&u32| !route.offline.is_empty() && logs.catalog.is_offline(**key);
+    let is_offline =
+        |key: &&u32| !route.offline.is_empty() && (logs.catalog.is_offline(**key) || route.held.contains(key));
     let offline = route.recipients.iter().filter(is_offline).count();
     let others = cost.saturating_mul(offline.saturating_sub(1) as u64);
     let total = cost.saturating_mul((route.recipients.len() + route.logs.len()) as u64);
-    route.recipients.iter().all(|key| logs.catalog.has_capacity(*key, bytes, count - 1))
+    // Each held copy is a row of its own.
+    let is_held = |key: &&u32| route.held.contains(key) || logs.catalog.destinations.get(**key).is_releasing();
+    let has_held = !route.held.is_empty() || !logs.catalog.holders.is_empty();
+    let held = if has_held { route.recipients.iter().filter(is_held).count() as u64 } else { 0 };
+    held * count <= HELD_AT_ONCE_MAX
+        && route.entered().all(|key| logs.catalog.has_capacity(*key, bytes, count - 1))
         && !route.logs.iter().any(|key| logs.catalog.is_topic_full(*key, bytes, count - 1))
         && route.offline.iter().all(|key| logs.catalog.fits_offline(*key, cost, others))
         && take_headroom(logs, run.context.namespace(), total)

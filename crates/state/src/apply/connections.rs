@@ -1,15 +1,20 @@
 //! Opens and closes connections, and dispatches their changes to consumers and queues.
 
+use std::io;
+
 use restante_proto::limits::usage::Resource;
 use restante_proto::messaging::internal::internal_request_id;
 use restante_proto::messaging::sharing::Address;
+use restante_proto::queue::Tags;
 use restante_proto::routing::{ConnectionId, ConnectionLabel, RoutingChange, RoutingError, RoutingOutcome};
-use restante_proto::{ConsumerId, ErrorCode, RequestId};
+use restante_proto::{ConsumerId, ErrorCode, RequestId, Sequence};
 
 use super::declarations::{self, NO_QUEUE};
 use crate::catalog::amqp::connections::Connection;
 use crate::catalog::changes::DirtyKey;
+use crate::catalog::destination::counted_bytes;
 use crate::entry::actor::secure_hash;
+use crate::entry::budget::Task;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::validate::checked_server;
 use crate::logs::Logs;
@@ -37,6 +42,10 @@ pub(super) fn change(
         }
         RoutingChange::CloseConnection(id) => Ok(RoutingOutcome::Done { existed: close(logs, context, id, emit)? }),
         RoutingChange::CancelConsumer(id) => Ok(RoutingOutcome::Done { existed: cancel(logs, connection, id) }),
+        RoutingChange::AnnounceAcks { up_to, acks } => {
+            connection.map_or(Ok(()), |connection| announce_acks(logs, connection, up_to, &acks))?;
+            Ok(RoutingOutcome::Done { existed: connection.is_some() })
+        }
         RoutingChange::DeclareQueue { name, declaration } => {
             declarations::declare(logs, context, connection, name, declaration, emit)
         }
@@ -92,7 +101,8 @@ fn open(
     let id = catalog.add_producer(context, request_id, sender);
     let (namespace, owner) = context.account();
     catalog.producers.disable_timeout(id);
-    catalog.connections.insert(context.id, Connection { namespace, owner, server, label, opened_at: catalog.utc });
+    let connection = Connection { namespace, owner, server, label, opened_at: catalog.utc, overdraft: None };
+    catalog.connections.insert(context.id, connection);
     catalog.changes.touch(DirtyKey::Connection(context.id));
     Ok(id)
 }
@@ -125,4 +135,30 @@ fn cancel(logs: &mut Logs<'_>, connection: Option<ConnectionId>, consumer: Consu
         logs.put_consumer(taken);
     }
     is_own
+}
+
+/// Gives a connection credit for the messages that it holds under the leases in `acks`.
+fn announce_acks(
+    logs: &mut Logs<'_>,
+    connection: ConnectionId,
+    up_to: Sequence,
+    acks: &[(ConsumerId, Tags)],
+) -> io::Result<()> {
+    let base = logs.catalog.id_base;
+    let mut acked = Vec::new();
+    for (id, tags) in acks {
+        let consumer = logs.catalog.consumers.get(base.strip(*id));
+        let consumer = consumer.filter(|it| it.bound.is_some_and(|bound| base.apply(bound.connection) == connection));
+        let Some((consumer, key)) = consumer.and_then(|it| Some((it, logs.catalog.owner_of(it.queue)?))) else {
+            continue;
+        };
+        for (tags, lease) in consumer.leases_in(tags.first.0..tags.last.0.saturating_add(1)) {
+            for offset in lease.offsets(&tags) {
+                acked.push((consumer.queue, 1, counted_bytes(1, logs.index.bytes_of(&logs.message_at(key, offset)?)?)));
+            }
+        }
+    }
+    logs.budget.spend(Task::Release, acked.len() as u64 / 16);
+    logs.catalog.add_overdraft(connection, up_to, acked);
+    Ok(())
 }

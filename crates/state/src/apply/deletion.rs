@@ -62,6 +62,10 @@ pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink
     if destination.queue().is_some_and(|queue| queue.cancelled.jobs > 0) {
         logs.discard_all_cancelled(destination.log_id(), emit)?;
     }
+    if destination.details().held.is_some() {
+        logs.catalog.holders.remove(&destination);
+        logs.discard_held(destination.log_id(), emit)?;
+    }
     logs.catalog.waiting_letters.wake_sources_of(destination.log_id());
     let held = destination.meter.held();
     logs.catalog.activity.count(&mut destination, Event::Ended(ReleaseReason::Deregistered), held);

@@ -1,14 +1,15 @@
 //! Sends to exchanges, and the sends of connections that a length limit refuses.
 
 use restante_proto::messaging::session::is_at_most_once;
-use restante_proto::messaging::sharing::WhenFull;
+use restante_proto::messaging::sharing;
 use restante_proto::routing::RouteKind;
 use restante_proto::routing::headers::{self, Envelope};
 use restante_proto::{Offset, SendOutcome, SendRejection};
 
 use super::budget;
 use super::fanout::{self, NotSent, Outgoing};
-use crate::catalog::router::{self, Found, Route, Target};
+use crate::catalog::destination::counted_bytes;
+use crate::catalog::router::{self, Found, Handling, Load, Route, Target};
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::index::annotations::labels_of;
@@ -23,7 +24,7 @@ pub(super) fn publish(
 ) -> Result<SendOutcome, NotSent> {
     if let Some(delay_ms) = delay_in(logs, send, exchange, send.contents) {
         // As for a delayed publish to a topic, the recipients are resolved when it is due.
-        let options = restante_proto::messaging::sharing::SendOptions { delay_ms: delay_ms.into(), ..send.options };
+        let options = sharing::SendOptions { delay_ms: delay_ms.into(), ..send.options };
         let mut routed = [(Outgoing { options, ..send.clone() }, router::Route::default())];
         budget::admit(logs, send, &mut routed, 0)?;
         let [(delayed, route)] = &routed;
@@ -55,7 +56,8 @@ fn delay_in(logs: &Logs<'_>, send: &Outgoing<'_>, exchange: &str, content: &[u8]
     (declaration.is_delayed && !declaration.internal).then(|| headers::delay_ms(content)).flatten()
 }
 
-/// Sends a connection's message to the queue at `key`, which may refuse it by its length limit or as too large.
+/// Sends a connection's message to the queue at `key`, which may refuse it by its length limit or as too large, or take it
+/// beyond its quota.
 pub(super) fn send_to_limited_queue(
     logs: &mut Logs<'_>,
     send: &Outgoing<'_>,
@@ -63,7 +65,7 @@ pub(super) fn send_to_limited_queue(
     emit: EffectSink<'_>,
 ) -> Result<SendOutcome, NotSent> {
     let found =
-        Found { targets: vec![Target::queue(key, RouteKind::Binding, Some(WhenFull::Reject))], ..Found::default() };
+        Found { targets: vec![Target::queue(key, RouteKind::Binding, Some(Handling::Wait))], ..Found::default() };
     match copy_to(logs, send, &found, false, emit)? {
         (_, 0) => Ok(SendOutcome::Accepted(Offset(logs.catalog.destinations.get(key).inbox.end()))),
         _ => Err(SendRejection::LengthLimit.into()),
@@ -79,7 +81,11 @@ fn copy_to(
     emit: EffectSink<'_>,
 ) -> Result<(u32, u32), NotSent> {
     let load = send.smallest_load();
-    let route = found.plan(logs.catalog, |_| load).ok_or_else(|| quota_rejection(logs, send, found))?;
+    let overdraft = logs.catalog.overdraft(send.producer);
+    let waivers = overdraft.map(|it| logs.catalog.waivers(it, found, |_| load)).unwrap_or_default();
+    let load_at = |key| Load { replaces: waivers.iter().any(|(waived, _)| *waived == key), ..load };
+    let mut route = found.plan(logs.catalog, load_at).ok_or_else(|| quota_rejection(logs, send, found))?;
+    route.is_routed = matches!(send.to, sharing::Target::Exchange(_));
     let mut routed = [(send.clone(), route)];
     budget::admit(logs, send, &mut routed, 0)?;
     let [(_, route)] = &mut routed;
@@ -87,6 +93,8 @@ fn copy_to(
     if !counts_skips {
         route.skipped.clear();
     }
+    let copies = (route.recipients.len() + route.logs.len()) as u64;
+    logs.catalog.use_overdraft(send.producer, &waivers, copies * counted_bytes(1, load.bytes));
     fanout::store(logs, send, route, emit)?;
     Ok(outcome)
 }

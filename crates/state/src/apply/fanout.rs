@@ -7,7 +7,7 @@ use restante_proto::limits::{FANOUT_ENTRY_MAX, FANOUT_MAX, LAST_VALUES_MAX, SCHE
 use restante_proto::messaging::session::is_at_most_once;
 use restante_proto::messaging::sharing::{DeliveryOutcome, LastValue, SendOptions, Target, Unreached};
 use restante_proto::messaging::topic::excess_bytes;
-use restante_proto::{ProducerId, SendOutcome, SendRejection, Sequence};
+use restante_proto::{Name, ProducerId, SendOutcome, SendRejection, Sequence};
 use rustc_hash::FxHashMap;
 
 use crate::catalog::destination::Role;
@@ -17,6 +17,7 @@ use crate::entry::work::WorkBudget;
 use crate::index::annotations::{Labels, labels_of};
 use crate::index::deadline::Deadline;
 use crate::index::delays::{Delayed, DelayedTo};
+use crate::index::held_copies::HeldRoute;
 use crate::index::log::Span;
 use crate::index::runs::{DueReceipt, Extra, Run, Sizes, Tracked};
 use crate::index::summaries::JobOrigin;
@@ -57,7 +58,7 @@ impl Claims {
     }
 
     pub fn add(&mut self, route: &Route, bytes: u64) {
-        for key in &route.recipients {
+        for key in route.entered() {
             let claim = self.taken.entry(*key).or_default();
             *claim = (claim.0 + 1, claim.1 + bytes);
         }
@@ -138,7 +139,7 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, claims: &Claims) -
             logs.work.lookups += if logs.budget.is_shared() { 0 } else { found.lookups };
             logs.work.sending += found.units;
             let Found { targets, logs: retaining, .. } = &found;
-            if targets.len() > FANOUT_MAX {
+            if targets.len() > FANOUT_MAX || found.is_incomplete {
                 return Err(too_many(targets.len() as u32));
             }
             if send.options.mandatory && targets.is_empty() && retaining.is_empty() {
@@ -190,7 +191,7 @@ pub(super) fn store(
 ) -> io::Result<SendOutcome> {
     let id = send.context.id;
     let bytes = send.bytes();
-    for key in &route.recipients {
+    for key in route.entered() {
         logs.free_capacity(*key, bytes, send.receipt_slots(*key), emit)?;
     }
     logs.catalog.count_sent(send.sender, send.sizes.len() as u64);
@@ -233,7 +234,16 @@ pub(super) fn store(
     );
     let span = Span { count: send.sizes.len() as u16, ..Span::single(id) };
     let arrival = Arrival { span, bytes, priority: send.options.priority, labels: &labels };
-    let offset = logs.distribute(arrival, route, expires_at, emit)?;
+    let origin = match send.to {
+        Target::Exchange(name)
+            if !route.held.is_empty()
+                && let Ok(name) = Name::new(name) =>
+        {
+            HeldRoute::Exchange { name, sender: send.context.principal() }
+        }
+        _ => HeldRoute::Topic,
+    };
+    let offset = logs.distribute(arrival, (route, &origin), expires_at, emit)?;
     if let Some(change) = send.options.last_value {
         // One extra copy has kept the run, which may have no recipient.
         logs.change_last_value(send.context.account(), span, change)?;

@@ -12,6 +12,7 @@ use super::{
     servers, topics,
 };
 use crate::catalog::Catalog;
+use crate::catalog::messaging::subscriptions::PolicyRequest;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::logs::Logs;
 
@@ -61,12 +62,17 @@ fn apply_operation(
     | Operation::EndSession { client: name }
     | Operation::Purge(Address::Inbox(name))
     | Operation::Subscribe { subscriber: Address::Inbox(name), .. }
+    | Operation::SetSubscription { subscriber: Address::Inbox(name), .. }
     | Operation::Unsubscribe { subscriber: Address::Inbox(name), .. }
     | Operation::CancelScheduled { to: Address::Inbox(name), .. } = &operation
         && let Some(key) = logs.catalog.destinations.client_key_of(namespace, name)
     {
         logs.catalog.check_session_inbox(context.acting, key)?;
-        if let Operation::SetInbox { .. } | Operation::Subscribe { .. } | Operation::Unsubscribe { .. } = operation {
+        if let Operation::SetInbox { .. }
+        | Operation::Subscribe { .. }
+        | Operation::SetSubscription { .. }
+        | Operation::Unsubscribe { .. } = operation
+        {
             bridges::check_not_an_end(logs, key)?;
         }
     }
@@ -91,7 +97,11 @@ fn apply_operation(
             queues::redrive(logs, namespace, &queue, to.as_deref(), from, up_to, emit)
         }
         Operation::Subscribe { subscriber, filter, when_full } => {
-            Ok(logs.catalog.add_subscription(context, &subscriber, &filter, when_full)?)
+            Ok(logs.catalog.add_subscription(context, &subscriber, &filter, PolicyRequest::Previous(when_full))?)
+        }
+        Operation::SetSubscription { subscriber, filter, when_full } => {
+            let request = when_full.map_or(PolicyRequest::Unstated, PolicyRequest::Stated);
+            Ok(logs.catalog.add_subscription(context, &subscriber, &filter, request)?)
         }
         Operation::Unsubscribe { subscriber, filter } => {
             Ok(logs.catalog.remove_subscription(namespace, &subscriber, &filter)?)
@@ -199,8 +209,16 @@ fn apply_access_change(
     change: AccessChange,
     emit: EffectSink<'_>,
 ) -> Result<(), RequestError> {
+    let mut cancelling = Vec::new();
     match &change {
-        AccessChange::DeleteUser { user } => accounts::mark_user(logs, context.namespace(), user),
+        AccessChange::DeleteUser { user, also } => {
+            let owners = accounts::accounts_of(logs, context.namespace(), user);
+            if !also.objects && logs.catalog.rules().protects_last_owners() {
+                logs.catalog.check_not_last_owner(user, &owners)?;
+            }
+            logs.catalog.accounts.changed.extend(&owners);
+            cancelling.extend(owners.into_iter().filter(|_| also.delayed_messages));
+        }
         AccessChange::DeleteNamespace { namespace, with_contents } => {
             accounts::mark_namespace(logs, logs.catalog.deletable_namespace(namespace, *with_contents)?)
         }
@@ -211,10 +229,16 @@ fn apply_access_change(
             logs.catalog.change_access(context, change, emit)?;
             // The owner of a bridge may have regained the permission to consume its queue.
             logs.refill_all_buffers();
+            logs.catalog.wake_holders();
             return Ok(());
+        }
+        AccessChange::InstallAdminToken { .. } | AccessChange::SetTopicCrossing { .. } => {
+            return logs.catalog.change_access(context, change, emit).map(|()| logs.catalog.wake_holders());
         }
         _ => return logs.catalog.change_access(context, change, emit),
     }
     logs.catalog.change_access(context, change, emit)?;
+    logs.catalog.wake_holders();
+    cancelling.into_iter().for_each(|owner| _ = accounts::cancel_delayed(logs, owner, context.id));
     Ok(accounts::end_deleted(logs, emit)?)
 }

@@ -352,7 +352,8 @@ fn key_holder(logs: &Logs<'_>, key: u32, last: UniqueJob, mode: UniqueMode) -> i
     Ok(match place {
         Place::Scheduled(message) if logs.will_deliver(job)? => Some(Holder::Scheduled(message)),
         Place::Queued(message) if info.state != JobState::Cancelled && !logs.awaits_purge(key, message.first) => {
-            let has_started = info.state == JobState::InFlight || queue.history(logs.index, message.first)?.is_some();
+            let history = queue.history(logs.index, message.first)?;
+            let has_started = info.state == JobState::InFlight || history.is_some_and(|it| !it.is_only_gap());
             match has_started {
                 true => (mode == UniqueMode::UntilEnded).then_some(Holder::Started(message)),
                 false => Some(Holder::Queued(message)),

@@ -157,6 +157,8 @@ struct Sending<'a> {
     sender: u32,
     /// Whether the owner is the end of a bridge.
     is_bridge: bool,
+    /// Whether an [overdraft](crate::catalog::amqp::overdraft) covered the first message, so that each is judged by itself.
+    has_overdraft: bool,
     /// The outcomes of the direct sends that are not reported yet, and their number.
     accepted: Vec<OutcomeRun>,
     accepted_count: u64,
@@ -261,6 +263,7 @@ impl<'a> Sending<'a> {
             producer_key,
             sender,
             is_bridge: logs.catalog.destinations.get(sender).bridge().is_some(),
+            has_overdraft: logs.catalog.overdraft(producer).is_some(),
             accepted: Vec::new(),
             accepted_count: 0,
             next_slot: (0, 0),
@@ -277,6 +280,7 @@ impl<'a> Sending<'a> {
     fn are_next(&self, logs: &Logs<'_>, count: usize) -> bool {
         let producer = logs.catalog.producers.get(self.producer_key);
         self.sequence.0 == producer.last() + 1
+            && !self.has_overdraft
             && !producer.is_held()
             && !self.lacks_position(logs)
             && producer.outcomes.len() + count <= logs.catalog.quotas.producer_max_in_flight as usize
@@ -576,15 +580,18 @@ impl<'a> Sending<'a> {
         Ok(())
     }
 
-    /// The queue of a connection's direct message, if it may refuse that by its length limit or as too large.
+    /// The queue of a connection's direct message, if it may refuse that by its length limit or as too large, or take it beyond
+    /// its quota.
     fn refusing_queue(&self, logs: &Logs<'_>, send: &Outgoing<'_>) -> Option<u32> {
         let Target::Queue(name) = send.to else { return None };
         if !logs.catalog.is_connection_producer(self.producer_key) || !send.options.suits_exchange() {
             return None;
         }
         let key = logs.catalog.usable_queue(self.context.namespace(), name)?;
-        (logs.catalog.refuses_by_length(key, (1, send.bytes())) || logs.catalog.is_too_small(key, send.bytes()))
-            .then_some(key)
+        (self.has_overdraft
+            || logs.catalog.refuses_by_length(key, (1, send.bytes()))
+            || logs.catalog.is_too_small(key, send.bytes()))
+        .then_some(key)
     }
 
     /// Admits one direct message that is near a limit, and drops older ones for it if that is the recipient's policy.

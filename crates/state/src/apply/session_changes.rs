@@ -348,6 +348,11 @@ fn claim(
     logs.index.add_copy(&leased, span.copy)?;
     logs.count_received(key, 1);
     let Offset(offset) = logs.append(key, Arrival { span, bytes, priority: 0, labels: &[] })?;
+    if let Some(history) = logs.catalog.destinations.get(queue).history(logs.index, leased.first)?
+        && history.missed > 0
+    {
+        logs.add_missed(key, offset, history.missed)?;
+    }
     logs.end_leases(&mut taken, tags, Ending::Ack, emit)?;
     // The ack of an inline message removes its timer, so this comes after it.
     if let Some(deadline) = expires_at {

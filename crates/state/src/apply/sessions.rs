@@ -77,6 +77,7 @@ pub(super) fn open_session(
     }
     session.producer = context.id;
     session.link = SessionLink::Connected(epoch);
+    session.away_since = None;
     session.expiry_ms = new.expiry_ms;
     session.will = new.will.map(|will| wills::store_will(logs, context, (key, producer), will, new.content));
     session.forget_up_to(acked);
@@ -172,7 +173,7 @@ pub(super) fn end_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -
     Ok(())
 }
 
-/// Ends the sessions that have expired, and disconnects those that were restored.
+/// Ends the sessions that have expired, and disconnects those that were restored. It also ends one to make room, if that is due.
 pub(super) fn expire_sessions(logs: &mut Logs<'_>, emit: EffectSink<'_>) -> io::Result<()> {
     while let Some((due, log)) = logs.catalog.sessions.next_due().filter(|(due, _)| logs.catalog.has_expired(*due)) {
         if !logs.budget.allows(Task::EndSessions) {
@@ -191,5 +192,5 @@ pub(super) fn expire_sessions(logs: &mut Logs<'_>, emit: EffectSink<'_>) -> io::
             _ => end_session(logs, key, emit)?,
         }
     }
-    Ok(())
+    logs.catalog.evicted_session().map_or(Ok(()), |key| end_session(logs, key, emit))
 }

@@ -162,6 +162,7 @@ pub(super) fn remove_topic(
             config.topics.remove(&id);
         }
         logs.catalog.changes.touch(DirtyKey::Subscriber(id, subscriber));
+        logs.catalog.wake_subscriber(key);
     }
     Ok(true)
 }

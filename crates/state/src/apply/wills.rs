@@ -129,6 +129,7 @@ pub(super) fn disconnect_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink
             schedule_will(logs, key, session.owner, stored, after(delay_ms))?;
         }
         session.link = SessionLink::Disconnected { until: expiry_ms.map(after) };
+        session.away_since = (expiry_ms.is_none() && logs.catalog.rules().shares_offline_quota()).then_some(now);
     }
     logs.catalog.put_session(key, session);
     Ok(())

@@ -93,6 +93,26 @@ pub(crate) struct Details {
     /// Set if the client is the end of a bridge.
     #[serde(default, with = "restante_proto::release::v0_4")]
     pub bridge: Option<Box<BridgeEnd>>,
+    /// Number of missed messages that no pending message reports yet.
+    #[serde(default, with = "restante_proto::release::v0_5")]
+    pub missed: u64,
+    /// `None` unless copies are held for it.
+    #[serde(default, with = "restante_proto::release::v0_5")]
+    pub held: Option<Box<Held>>,
+}
+
+/// The copies that are held for an inbox or a queue, because the owners of their routes are dormant.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Held {
+    pub messages: u64,
+    /// What they count against storage quotas.
+    pub bytes: u64,
+    /// The running number of the next one.
+    pub next: u64,
+    /// A purge has covered those with lower numbers.
+    pub purged_below: u64,
+    /// Whether a pass over them is unfinished, so that new copies must line up behind them.
+    pub is_releasing: bool,
 }
 
 impl Details {
@@ -305,6 +325,23 @@ impl Destination {
         Ok(Some(NextMessage { offset: found.first, run_end: found.last(), entered_at, visible_since }))
     }
 
+    /// Number of copies that are held for it.
+    pub fn held_messages(&self) -> u64 {
+        self.details().held.as_ref().map_or(0, |held| held.messages)
+    }
+
+    /// What those count against storage quotas, in bytes.
+    #[inline]
+    pub fn held_bytes(&self) -> u64 {
+        self.details.as_ref().and_then(|details| details.held.as_ref()).map_or(0, |held| held.bytes)
+    }
+
+    /// See [`Held::is_releasing`].
+    #[inline]
+    pub fn is_releasing(&self) -> bool {
+        self.details.as_ref().and_then(|details| details.held.as_ref()).is_some_and(|held| held.is_releasing)
+    }
+
     /// What the destination counts against storage quotas without its idempotency keys, in bytes.
     pub fn stored_bytes(&self) -> u64 {
         let inbox = &self.inbox;
@@ -312,6 +349,7 @@ impl Destination {
         counted_bytes(messages, inbox.used_bytes().saturating_add(inbox.retained.bytes))
             .saturating_add(self.queue().map_or(0, Queue::bytes_besides_messages))
             .saturating_add(self.topic().map_or(0, |topic| topic.tier.counted_bytes() / TIERED_COST_DIVISOR))
+            .saturating_add(self.held_bytes())
             .saturating_add(DESTINATION_COST_BYTES)
     }
 

@@ -9,6 +9,7 @@ pub(crate) mod attachment;
 pub(crate) mod changes;
 pub(crate) mod destination;
 mod destinations;
+pub(crate) mod holders;
 pub(crate) mod messaging;
 pub(crate) mod mqtt;
 mod objects;

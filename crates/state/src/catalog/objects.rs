@@ -13,6 +13,7 @@ use super::amqp::parked::WaitingLetters;
 use super::changes::{Changes, Charges};
 use super::destination::{Accounted, Destination, Role};
 use super::destinations::Destinations;
+use super::holders::Holders;
 use super::messaging::cursors::Cursors;
 use super::messaging::inbox::Inbox;
 use super::messaging::producers::Producers;
@@ -95,6 +96,7 @@ pub(crate) struct Catalog {
     /// The queues that the current entry has created in namespaces with policies.
     pub created_queues: Vec<crate::index::log::LogId>,
     pub waiting_letters: WaitingLetters,
+    pub holders: Holders,
     pub cursors: Cursors,
     pub schedules: Schedules,
     pub releases: Releases,
@@ -108,10 +110,6 @@ pub(crate) struct Catalog {
 
 impl Catalog {
     pub(crate) fn set_stamp(&mut self, stamp: Stamp) {
-        if stamp.utc < self.utc {
-            // The JWT of a route's owner may be valid again.
-            self.waiting_letters.wake_all();
-        }
         self.time = stamp.elapsed;
         self.utc = stamp.utc;
         self.utc_error_ms = stamp.utc_error_ms;

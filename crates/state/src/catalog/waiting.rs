@@ -4,17 +4,18 @@
 
 use restante_proto::limits::FANOUT_MAX;
 use restante_proto::messaging::session::is_at_most_once;
-use restante_proto::messaging::sharing::{Target, WhenFull};
+use restante_proto::messaging::sharing::Target;
 use restante_proto::messaging::topic::excess_bytes;
-use restante_proto::routing::RouteKind;
 use restante_proto::routing::headers::Envelope;
+use restante_proto::routing::{ConnectionId, RouteKind};
 use restante_proto::security::auth::Actor;
 use restante_proto::{ConsumerId, Id, NamespaceId};
 use rustc_hash::FxHashMap;
 
 use crate::catalog::Catalog;
+use crate::catalog::accounting::shares::Budget;
 use crate::catalog::destination::counted_bytes;
-use crate::catalog::router::{self, Found, Load, Route, Routed};
+use crate::catalog::router::{self, Found, Handling, Load, Route, Routed};
 use crate::entry::actor::Acting;
 use crate::entry::work::WorkBudget;
 
@@ -50,7 +51,7 @@ impl Catalog {
     /// See [`crate::StateMachine::promise_room`].
     pub(crate) fn promise_room(
         &self,
-        actor: &Actor,
+        (actor, connection): (&Actor, ConnectionId),
         (to, content): (&Target<'_>, &[u8]),
         promised: &mut PromisedRoom,
         work: &mut WorkBudget,
@@ -65,12 +66,17 @@ impl Catalog {
             return true;
         }
         let load_of = |key| Load { extra: promised.destinations.get(&key).copied().unwrap_or_default(), ..load };
+        let overdraft = self.overdraft(connection);
+        let waivers = overdraft.map(|it| self.waivers(it, &found, load_of)).unwrap_or_default();
+        let load_of = |key| Load { replaces: waivers.iter().any(|(waived, _)| *waived == key), ..load_of(key) };
         let Some(mut route) = found.plan(self, load_of) else { return false };
         let promised_storage = promised.storage.get(&actor.namespace).copied().unwrap_or(0);
-        if !fits_storage(self, &acting, &mut route, load.bytes, promised_storage) {
+        let credit = overdraft.map(|it| it.storage_credit(storage_cost(&route, load.bytes)));
+        let budget = self.measured_budget(actor.namespace, None).after_adding(promised_storage).with_overdraft(credit);
+        if !fits_storage(self, &acting, &mut route, load.bytes, budget) {
             return false;
         }
-        for key in route.recipients.iter().chain(&route.logs) {
+        for key in route.entered().chain(&route.logs) {
             let (slots, bytes) = promised.destinations.entry(*key).or_default();
             *slots += 1;
             *bytes += load.bytes;
@@ -86,7 +92,7 @@ fn find_targets(catalog: &Catalog, acting: &Acting, to: &Target<'_>, content: &[
     match to {
         Target::Queue(name) => {
             let key = catalog.usable_queue(namespace, name)?;
-            let target = router::Target::queue(key, RouteKind::Binding, Some(WhenFull::Reject));
+            let target = router::Target::queue(key, RouteKind::Binding, Some(Handling::Wait));
             Some(Found { targets: vec![target], ..Found::default() })
         }
         Target::Exchange(exchange) => {
@@ -103,15 +109,14 @@ fn storage_cost(route: &Route, bytes: u64) -> u64 {
     counted_bytes(1, bytes) * (route.recipients.len() + route.logs.len()) as u64
 }
 
-/// Whether the copies of a message of `bytes` bytes may fit the storage limits, after the namespace has stored `promised` bytes more.
-fn fits_storage(catalog: &Catalog, acting: &Acting, route: &mut Route, bytes: u64, promised: u64) -> bool {
+/// Whether the copies of a message of `bytes` bytes may fit `budget`.
+fn fits_storage(catalog: &Catalog, acting: &Acting, route: &mut Route, bytes: u64, mut budget: Budget) -> bool {
     // Only `apply` reads how much the displaced message frees.
     let displaces = |key: &u32| catalog.lacks_capacity(*key, bytes, 0) && catalog.can_free_capacity(*key, bytes, 0);
     let cost = storage_cost(route, bytes);
-    let budget = &mut catalog.measured_budget(acting.actor.namespace, None).after_adding(promised);
     cost == 0
         || budget.is_ample_for(cost)
-        || route.recipients.iter().chain(&route.logs).any(displaces)
+        || route.entered().chain(&route.logs).any(displaces)
         || (budget.check_quota().is_ok()
-            && route.claim(catalog, budget, acting.principal, counted_bytes(1, bytes), true).is_ok())
+            && route.claim(catalog, &mut budget, acting.principal, counted_bytes(1, bytes), true).is_ok())
 }

@@ -356,6 +356,7 @@ impl Loader {
             | Kind::WaitingLetter
             | Kind::ParkedLetter
             | Kind::CancelledRow
+            | Kind::HeldCopy
             | Kind::InLine
             | Kind::Head
             | Kind::HeldSlots
@@ -512,6 +513,9 @@ impl Loader {
             self.require_connection(declared.exclusive_to)?;
             self.catalog.lifetimes.insert(log.id(), declared);
             self.catalog.waiting_letters.insert(log.id(), declared);
+        }
+        if client.details().held.is_some() {
+            self.catalog.holders.insert(&client);
         }
         self.catalog.changes.unmeasured.push(self.catalog.destinations.insert(client));
         Ok(())

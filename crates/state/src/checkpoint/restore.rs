@@ -122,6 +122,7 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         | Kind::WaitingLetter
         | Kind::ParkedLetter
         | Kind::CancelledRow
+        | Kind::HeldCopy
         | Kind::LeasePage
         | Kind::InLine
         | Kind::Head
@@ -267,6 +268,7 @@ impl IdRenewal {
             | Kind::WaitingLetter
             | Kind::ParkedLetter
             | Kind::CancelledRow
+            | Kind::HeldCopy
             | Kind::InLine
             | Kind::Head
             | Kind::HeldSlots

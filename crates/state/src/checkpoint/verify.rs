@@ -15,6 +15,7 @@ use crate::index::Index;
 use crate::index::annotations::{Annotation, ChainEnd, LateJob, Slot};
 use crate::index::cancelled::CancelledRow;
 use crate::index::delays::Due;
+use crate::index::held_copies::HeldCopy;
 use crate::index::jobs::{DeadJob, HeldSlots, SlotWaiter};
 use crate::index::keys::KeyedSend;
 use crate::index::letters::{Head, ParkedLetter, WaitingLetter};
@@ -36,7 +37,7 @@ use crate::index::timers::{Timer, TimerKind};
 /// A relation between records.
 #[derive(Clone, Copy)]
 enum Relation {
-    /// A run counts its pending copies, which are spans, delay timers, waiting dead letters and wills.
+    /// A run counts its pending copies, which are spans, delay timers, waiting dead letters, held copies and wills.
     PendingCopies,
     /// A run counts its retained copies.
     RetainedCopies,
@@ -82,9 +83,11 @@ enum Relation {
     Letters,
     /// A node that has a position is in the line of its key.
     Lines,
+    /// An inbox or a queue counts the copies that are held for it.
+    Held,
 }
 
-const MISMATCHES: [&str; 23] = [
+const MISMATCHES: [&str; 24] = [
     "the runs do not match the spans and timers that refer to them",
     "the runs do not match the retained messages",
     "the runs do not match the stored contents",
@@ -108,6 +111,7 @@ const MISMATCHES: [&str; 23] = [
     "the slots of groups do not match the annotations",
     "the queues do not match their waiting dead letters",
     "the lines of unique keys do not match the nodes",
+    "the inboxes and queues do not match their held copies",
 ];
 
 #[derive(Default)]
@@ -303,6 +307,11 @@ impl Verifier {
                 self.subtract(Relation::PendingCopies, parked.letter.span.run.0, 1);
                 (Relation::Letters, log, live)
             }
+            Kind::HeldCopy => {
+                let copy: HeldCopy = decode(&mut found.held, key, value)?;
+                self.subtract(Relation::PendingCopies, copy.span.run.0, 1);
+                (Relation::Held, log, live)
+            }
             Kind::CancelledRow => match decode(&mut found.cancelled, key, value)? {
                 CancelledRow::Job(job) => {
                     self.subtract(Relation::PendingCopies, job.span.run.0, 1);
@@ -379,6 +388,7 @@ impl Verifier {
             self.add(Relation::LogLength, log, inbox.backlog());
             self.add(Relation::LogLength, !log, inbox.usage.replayed);
             self.add(Relation::Letters, log, client.declared().map_or(0, |it| it.held_letters()));
+            self.add(Relation::Held, log, client.held_messages());
             self.add(Relation::Cancelled, log, client.queue().map_or(0, |queue| queue.cancelled.jobs));
             self.add(Relation::Tiered, log, client.tier().messages);
             self.add(Relation::RetainedMessages, log, inbox.retained.messages);

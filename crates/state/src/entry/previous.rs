@@ -215,4 +215,25 @@ impl Rules {
     pub fn keeps_messages_of_deleted_users(self) -> bool {
         !self.is_before_0_5
     }
+
+    /// 0.4 deletes the last owner of subscriptions, bindings and schedules without being asked to end those.
+    pub fn protects_last_owners(self) -> bool {
+        !self.is_before_0_5
+    }
+
+    /// In 0.4, a full queue misses publishes unless it has asked to reject them. So does every target whose route has an owner who is
+    /// disabled or expired, or that is too costly to match. A parked dead letter ends with its target.
+    pub fn keeps_routed_copies(self) -> bool {
+        !self.is_before_0_5
+    }
+
+    /// 0.4 only counts the publishes that an inbox or a queue has missed, and does not tell its reader.
+    pub fn reports_gaps(self) -> bool {
+        !self.is_before_0_5
+    }
+
+    /// 0.4 has a fixed limit for each offline session by default, and ends no session to make room.
+    pub fn shares_offline_quota(self) -> bool {
+        !self.is_before_0_5
+    }
 }

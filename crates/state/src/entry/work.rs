@@ -212,7 +212,7 @@ pub enum Work {
     Length,
     /// Discards the dead letters that a deleted queue could not route: their running number.
     DeletedLetters,
-    /// Moves the parked dead letters that a queue can take, and discards those of its own whose targets are deleted: the number that
+    /// Moves the parked dead letters that a queue can take, and those of its own whose targets are deleted: the number that
     /// the step has dealt with.
     ParkedLetters,
     /// Discards the parked dead letters of a deleted queue: the log of the next one's target, and its running number.
@@ -221,4 +221,9 @@ pub enum Work {
     CancelledJobs,
     /// Moves the ready messages of a queue into the buffers of its bridges: the offset of the next one.
     Forwarding,
+    /// Releases or ends the copies that are held for an inbox or a queue: their running number. It is reported as resumed whenever it
+    /// starts.
+    HeldCopies,
+    /// Discards the copies that were held for a deleted inbox or queue: their running number.
+    DeletedHeldCopies,
 }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::cancelled::{CancelledJob, CancelledRow, cancelled_key};
+use super::held_copies::HeldCopy;
 use super::letters::{Head, ParkedLetter, WaitingLetter};
 use super::log::LogId;
 use super::records::Kind;
@@ -57,7 +58,7 @@ macro_rules! rows {
 
 rows!(Node true, KeptResult false, DependsOn false, Dependent true, Mark true, UniqueJob false);
 rows!(DeadJob true, TaskStats true, HeldSlots false, SlotWaiter true, WaitingLetter false, Head false);
-rows!(ParkedLetter true, InLine true, CancelledRow true);
+rows!(ParkedLetter true, InLine true, CancelledRow true, HeldCopy true);
 
 macro_rules! tables {
     ($($(#[$added:meta])? $table:ident: $type:ty,)*) => {
@@ -129,6 +130,8 @@ tables! {
     lines: Table<4, InLine>,
     #[serde(default, with = "restante_proto::release::v0_4")]
     cancelled: Table<3, CancelledRow>,
+    #[serde(default, with = "restante_proto::release::v0_5")]
+    held: Table<2, HeldCopy>,
 }
 
 impl JobTables {

@@ -17,6 +17,13 @@ pub(crate) struct WaitingLetter {
     pub annotation: Annotation,
 }
 
+impl WaitingLetter {
+    /// What a copy of it consists of.
+    pub fn parts(&self) -> (Span, Labels, &Annotation) {
+        (self.span, self.labels, &self.annotation)
+    }
+}
+
 /// The copy of a routed dead letter that waits for one target. Its row key is the log of the queue that it has left, the log of the
 /// target, and the dead letter's running number.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

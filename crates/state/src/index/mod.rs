@@ -8,6 +8,7 @@ mod copies;
 pub(crate) mod deadline;
 pub(crate) mod delays;
 mod held;
+pub(crate) mod held_copies;
 pub(crate) mod inline;
 pub(crate) mod jobs;
 pub(crate) mod keys;

@@ -37,6 +37,11 @@ impl ReleaseReason {
         }
     }
 
+    /// Whether a message can leave its log for this reason before a consumer has received it.
+    pub fn may_be_unread(self) -> bool {
+        matches!(self, Self::Expired | Self::Dropped | Self::Purged | Self::Cancelled | Self::Replaced)
+    }
+
     /// Adds one copy to the matching count of `outcome`.
     pub fn count_in(self, outcome: &mut DeliveryOutcome) {
         let count = match self {

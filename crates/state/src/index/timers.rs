@@ -113,6 +113,7 @@ impl TimerKey {
             Sweep::DeletedLetters { .. } => 8,
             Sweep::DeletedParkedLetters => 9,
             Sweep::DeletedCancelledJobs => 10,
+            Sweep::HeldCopies { .. } | Sweep::DeletedHeldCopies => 11,
         };
         Self::trim(log, u64::MAX / 2 + kind)
     }
@@ -202,6 +203,10 @@ pub(crate) enum Sweep {
     DeletedParkedLetters,
     /// The cancelled jobs that a deleted queue has kept.
     DeletedCancelledJobs,
+    /// The copies that are held for an inbox or a queue, from this running number on.
+    HeldCopies { from: u64 },
+    /// The copies that were held for an inbox or a queue that was deleted.
+    DeletedHeldCopies,
 }
 
 impl Timer {

@@ -66,14 +66,17 @@ impl Logs<'_> {
         Ok(previous)
     }
 
-    /// Removes the annotations of messages that have left their log. In a queue, that releases their keys and slots.
+    /// Removes the annotations of messages that have left their log. In a queue, that releases their keys and slots. Returns
+    /// the number of missed messages that they were to report.
     #[inline]
-    pub(super) fn remove_annotations(&mut self, key: u32, removed: &Located) -> io::Result<()> {
+    pub(super) fn remove_annotations(&mut self, key: u32, removed: &Located) -> io::Result<u64> {
         let destination = self.catalog.destinations.get(key);
         let log = destination.log_id();
         let last = removed.last().min(destination.details().annotated.last);
+        let mut missed = 0u64;
         for offset in removed.first..=last {
             let Some(annotation) = self.index.remove_annotation(log, offset)? else { continue };
+            missed = missed.saturating_add(annotation.history.as_ref().map_or(0, |history| history.missed));
             let details = self.catalog.destination_mut(key).details_mut();
             details.retrying = details.retrying.saturating_sub(annotation.retry_at.is_some().into());
             details.annotated.count = details.annotated.count.saturating_sub(1);
@@ -101,6 +104,6 @@ impl Logs<'_> {
                 }
             }
         }
-        Ok(())
+        Ok(missed)
     }
 }

@@ -8,17 +8,20 @@ use restante_proto::routing::headers::Envelope;
 use restante_proto::{Id, Offset};
 
 use super::work::Logs;
-use crate::catalog::destination::{Destination, Role};
+use crate::catalog::destination::Role;
 use crate::catalog::router::Route;
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
-use crate::entry::effect::Effect;
-use crate::entry::work::COPY_UNITS;
+use crate::entry::work::{COPY_UNITS, WorkBudget};
 use crate::index::annotations::{Labels, Late, LateJob};
 use crate::index::deadline::Deadline;
+use crate::index::held_copies::{HeldCopy, HeldRoute};
 use crate::index::inline::Inline;
 use crate::index::log::{CopyKind, Located, Span};
 use crate::index::reason::ReleaseReason;
+
+/// The units that a copy takes if it must line up behind copies that are being released. An entry thus adds fewer than it releases.
+const LINED_UP_UNITS: u64 = 16 * WorkBudget::ROW;
 
 /// Messages that are about to enter a log. Their run must be stored already, unless they are inline.
 #[derive(Clone, Copy)]
@@ -37,45 +40,32 @@ impl Logs<'_> {
         COPY_UNITS * keys.filter(|key| !self.catalog.destinations.get(**key).role.is_inbox()).count() as u64
     }
 
-    /// Counts `count` messages for each target that `route` leaves out.
-    pub(super) fn count_skipped(&mut self, route: &Route, count: u64, emit: EffectSink<'_>) {
-        for key in &route.skipped {
-            self.count_received(*key, count);
-            self.count_ended(*key, ReleaseReason::Skipped, count);
-            let Destination { namespace, name, role, .. } = self.catalog.destinations.get(*key);
-            emit(Effect::TargetSkipped {
-                namespace: *namespace,
-                name: name.clone(),
-                is_queue: *role == Role::Queue,
-                is_offline: self.catalog.is_offline(*key),
-                is_suspended: route.suspended.contains(key),
-                messages: count,
-            });
-        }
-        let totals = &mut self.index.counts.counters;
-        let omitted = count * route.omitted as u64;
-        totals.received = totals.received.wrapping_add(omitted);
-        ReleaseReason::Skipped.add_to(totals, omitted);
-    }
-
-    /// Appends a stored run along its route. Returns its offset in the last retained log, or else in the last recipient.
+    /// Appends a stored run along its route. Returns its offset in the last retained log, or else in the last recipient. `origin`
+    /// says how the copies that are held were routed.
     pub(crate) fn distribute(
         &mut self,
         arrival: Arrival<'_>,
-        route: &Route,
+        (route, origin): (&Route, &HeldRoute),
         expires_at: Option<Deadline>,
         emit: EffectSink<'_>,
     ) -> io::Result<Option<Offset>> {
         let count = u64::from(arrival.span.count);
-        self.count_skipped(route, count, emit);
+        self.count_skipped(route, count, emit)?;
         let retained = Arrival { span: Span { copy: CopyKind::Retained, ..arrival.span }, ..arrival };
         let copies =
             route.recipients.iter().map(|key| (*key, arrival)).chain(route.logs.iter().map(|key| (*key, retained)));
         let mut last = None;
         let mut slots = Vec::new();
         for (key, arrival) in copies {
+            if let Some(held) = self.held_route(key, route, origin) {
+                self.hold_all(key, arrival, held)?;
+                continue;
+            }
             self.count_received(key, count);
             let offset = self.append(key, arrival)?;
+            if route.is_routed {
+                self.report_gap(key, offset.0)?;
+            }
             slots.extend(expires_at.map(|_| (self.catalog.destinations.get(key).log_id(), offset.0)));
             last = Some(offset);
         }
@@ -84,6 +74,26 @@ impl Logs<'_> {
         }
         route.dead_lettering.iter().try_for_each(|key| self.refuse_last(*key))?;
         Ok(last)
+    }
+
+    /// What the held copy for the recipient at `key` records, or `None` if the copy enters at once.
+    #[inline]
+    fn held_route<'r>(&self, key: u32, route: &Route, origin: &'r HeldRoute) -> Option<&'r HeldRoute> {
+        if !route.held.is_empty() && route.held.contains(&key) {
+            return Some(origin);
+        }
+        let lines_up = route.is_routed && self.catalog.destinations.get(key).is_releasing();
+        (lines_up && !route.dead_lettering.contains(&key)).then_some(const { &HeldRoute::Released })
+    }
+
+    fn hold_all(&mut self, key: u32, arrival: Arrival<'_>, route: &HeldRoute) -> io::Result<()> {
+        let units = if *route == HeldRoute::Released { LINED_UP_UNITS } else { WorkBudget::ROW };
+        for position in 0..arrival.span.count {
+            let labels = arrival.labels.get(usize::from(position)).copied().unwrap_or_default();
+            self.work.sending += units;
+            self.hold(key, HeldCopy { span: arrival.span.slice(position.into(), 1), labels, route: route.clone() })?;
+        }
+        Ok(())
     }
 
     /// Gives messages that were just appended to a queue their first state. `labels` is empty or has one item for each.

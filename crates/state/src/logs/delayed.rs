@@ -35,6 +35,7 @@ use crate::entry::context::{EffectSink, RequestError};
 use crate::entry::work::{END, Position, Work};
 use crate::index::deadline::Deadline;
 use crate::index::delays::{Delayed, DelayedTo, scheduled_log};
+use crate::index::held_copies::HeldRoute;
 use crate::index::log::{CopyKind, Located, Span};
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
@@ -101,7 +102,7 @@ impl Logs<'_> {
     /// Marks the copies that have just arrived. The mark is an offset, so it covers the messages before them too.
     fn mark_redelivered(&mut self, to: DelayedTo, route: &Route) {
         let direct = if let DelayedTo::Log(log) = to { self.catalog.owner_of(log) } else { None };
-        for key in route.recipients.iter().copied().chain(direct) {
+        for key in route.entered().copied().chain(direct) {
             self.catalog.destination_mut(key).inbox.mark_redelivered();
         }
     }
@@ -225,7 +226,8 @@ impl Logs<'_> {
             DelayedTo::Subscribers { namespace, .. }
             | DelayedTo::LastValue { namespace, .. }
             | DelayedTo::Exchange { namespace, .. } => {
-                for key in &route.recipients {
+                let mut origin = HeldRoute::Topic;
+                for key in route.entered() {
                     self.free_capacity(*key, arrival.bytes, 0, emit)?;
                 }
                 if let DelayedTo::Exchange { exchange, .. } = to
@@ -233,13 +235,14 @@ impl Logs<'_> {
                 {
                     let has_matched = route.recipients.len() + route.skipped.len() > route.suspended.len();
                     self.catalog.count_routed(namespace, &name, 1, !has_matched);
+                    origin = HeldRoute::Exchange { name, sender: delayed.owner.unwrap_or_default() };
                 }
                 if route.is_unroutable() && !matches!(to, DelayedTo::LastValue { .. }) {
                     self.count_unroutable(namespace, 1);
                 }
                 self.index.add_copies(span, route.recipients.len() as u32)?;
                 self.index.add_copies(Span { copy: CopyKind::Retained, ..span }, route.logs.len() as u32)?;
-                self.distribute(arrival, route, expires_at, emit)?;
+                self.distribute(arrival, (route, &origin), expires_at, emit)?;
                 if let DelayedTo::LastValue { change, .. } = to
                     && !self.catalog.wills.has_newer_last_value(span.run)
                 {
@@ -264,7 +267,8 @@ impl Logs<'_> {
         match (self.catalog.owner_of(log), &delayed.history) {
             (None, _) => self.end_delayed(&delayed, ReleaseReason::Deregistered, emit)?,
             (Some(key), None) => {
-                self.distribute(arrival, &Route { recipients: vec![key], ..Route::default() }, expires_at, emit)?;
+                let route = Route { recipients: vec![key], ..Route::default() };
+                self.distribute(arrival, (&route, &HeldRoute::default()), expires_at, emit)?;
             }
             (Some(key), Some(history)) if let Some(failures) = delayed.redriven => {
                 if history.dead_letter.is_some() && self.catalog.rules().keeps_cancelled_jobs() {
@@ -284,8 +288,8 @@ impl Logs<'_> {
         Ok(())
     }
 
-    /// The route of a message that is due, or `None` if a subscriber that must not be skipped has no share left for it.
-    /// A will cannot wait, and skips that subscriber too.
+    /// The route of a message that is due, or `None` if a subscriber that must not be skipped has no share left for it, or
+    /// is too costly to match. A will cannot wait, and skips that subscriber too.
     fn late_route(&mut self, turn: Turn, delayed: &Delayed, is_will: bool) -> io::Result<Option<Route>> {
         let Some(namespace) = delayed.to.namespace() else { return Ok(Some(Route::default())) };
         let topic = self.index.runs.get(delayed.span.run)?.topic().cloned();
@@ -310,6 +314,12 @@ impl Logs<'_> {
             self.budget.spend_units(turn, found.units + copies);
         } else {
             self.budget.spend(turn, found.lookups as u64);
+        }
+        if found.is_incomplete && !is_will && self.catalog.rules().keeps_routed_copies() {
+            return Ok(None);
+        }
+        if found.has_held() {
+            self.catalog.measure();
         }
         let mut route = Route::to_logs_of(&found);
         route.omitted += found.targets.len().saturating_sub(FANOUT_MAX);

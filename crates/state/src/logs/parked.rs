@@ -1,12 +1,12 @@
 //! Keeps the copies of routed dead letters that wait for their targets.
 //!
 //! A queue has one [`Lane`] for each target, so a full or forbidden target holds up only its own dead letters. They count against the
-//! quota of the queue that they have left. Nothing examines them until their target, a permission or a quota changes.
+//! quota of the queue that they have left. Nothing examines them until their target, a permission or a quota changes. If the
+//! target is deleted, they move to the dead-letter queue of the queue that they have left.
 
 use std::io;
 
 use restante_proto::limits::DEAD_LETTER_RETRY_MS;
-use restante_proto::messaging::sharing::WhenFull;
 use restante_proto::routing::RouteKind;
 use restante_proto::{Offset, Time};
 
@@ -15,12 +15,14 @@ use super::work::Logs;
 use crate::catalog::Catalog;
 use crate::catalog::amqp::declared::Lane;
 use crate::catalog::destination::counted_bytes;
-use crate::catalog::router::{Load, Target, Verdict, permissions};
+use crate::catalog::router::{Handling, Load, Target, Verdict, permissions};
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::work::{Work, WorkBudget};
+use crate::index::annotations::{Annotation, Labels};
+use crate::index::held_copies::{HeldCopy, HeldRoute};
 use crate::index::letters::{Needs, ParkedLetter, WaitingLetter};
-use crate::index::log::LogId;
+use crate::index::log::{LogId, Span};
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
 
@@ -49,7 +51,7 @@ pub(super) fn passage(catalog: &Catalog, source: u32, target: u32, needs: Needs)
         returns: needs.returns,
         ..Load::default()
     };
-    let verdict = Target::queue(target, RouteKind::DeadLetter, Some(WhenFull::Reject)).verdict(catalog, load);
+    let verdict = Target::queue(target, RouteKind::DeadLetter, Some(Handling::Wait)).verdict(catalog, load);
     let is_permitted = || {
         let named = Vec::from_iter(needs.is_named.then_some(&to.name));
         permissions::may_dead_letter(catalog, catalog.destinations.get(source), &named)
@@ -98,34 +100,40 @@ impl Logs<'_> {
         budget.is_none_or(|budget| budget.admits_move(self.catalog, account, target, counted_bytes(1, bytes)))
     }
 
-    /// The first deleted target for which the queue at `key` has parked dead letters.
-    fn deleted_target(&self, key: u32) -> Option<LogId> {
-        let mut targets = self.catalog.destinations.get(key).declared()?.parked.keys().copied();
-        targets.find(|target| self.catalog.owner_of(*target).is_none())
+    /// The first deleted target for which the queue at `key` has parked dead letters, if the first of those can leave. Otherwise,
+    /// whether it has to wait for a share of the storage.
+    fn deleted_target(&mut self, key: u32) -> Result<LogId, bool> {
+        let mut lanes = self.catalog.destinations.get(key).declared().into_iter().flat_map(|declared| &declared.parked);
+        let (&target, lane) = lanes.find(|(target, _)| self.catalog.owner_of(**target).is_none()).ok_or(false)?;
+        let bytes = counted_bytes(1, lane.first.bytes);
+        drop(lanes);
+        let waits =
+            self.catalog.rules().keeps_routed_copies() && self.catalog.check_dead_letter_queue(key, bytes).is_err();
+        if waits { Err(true) } else { Ok(target) }
     }
 
-    /// When the queue at `key` next takes a parked dead letter or discards one of its own, as far as that is known.
+    /// When the queue at `key` next takes a parked dead letter or gives up one of its own, as far as that is known.
     pub(super) fn parked_due(&mut self, key: u32) -> Option<Time> {
         if self.index.jobs.parked.len() == 0 {
             return None;
         }
         let now = self.catalog.time;
         match self.next_lane(key) {
-            Err(is_delayed) if self.deleted_target(key).is_none() => {
-                is_delayed.then_some(Time(now.0.saturating_add(DEAD_LETTER_RETRY_MS.1)))
+            Err(is_delayed) if let Err(lacks_share) = self.deleted_target(key) => {
+                (is_delayed || lacks_share).then_some(Time(now.0.saturating_add(DEAD_LETTER_RETRY_MS.1)))
             }
             _ => Some(now),
         }
     }
 
-    /// Moves parked dead letters into the queue at `key`, and discards those of its own whose targets are deleted, until only `spared`
+    /// Moves parked dead letters into the queue at `key`, and those of its own out whose targets are deleted, until only `spared`
     /// units of the budget are left.
     pub(super) fn move_parked(&mut self, key: u32, spared: u64, emit: EffectSink<'_>) -> io::Result<()> {
         let turn = self.turn(Task::Reroute, key);
         let log = self.catalog.destinations.get(key).log_id();
         for done in 0.. {
             let next = self.next_lane(key).ok();
-            let deleted = if next.is_some() { None } else { self.deleted_target(key) };
+            let deleted = if next.is_some() { None } else { self.deleted_target(key).ok() };
             if next.is_none() && deleted.is_none() {
                 break;
             }
@@ -137,9 +145,15 @@ impl Logs<'_> {
             self.budget.spend_units(turn, self.catalog.waiting_letters.sources_of(log).count() as u64);
             if let Some((source, load, verdict)) = next {
                 let letter = self.unpark(source, log)?;
-                self.append_letter(key, &letter, (load, verdict), emit)?;
+                self.append_letter(key, letter.parts(), (load, verdict), emit)?;
             } else if let Some(target) = deleted {
                 let letter = self.unpark(log, target)?;
+                if self.catalog.rules().keeps_routed_copies() {
+                    let load = Load { bytes: self.index.content_bytes(letter.span)?, ..Load::default() };
+                    let holder = self.ensure_dead_letter_queue(key);
+                    self.append_letter(holder, letter.parts(), (load, Verdict::Deliver), emit)?;
+                    continue;
+                }
                 self.index.release(letter.span, None)?;
                 let totals = &mut self.index.counts.counters;
                 totals.received = totals.received.wrapping_add(1);
@@ -180,17 +194,20 @@ impl Logs<'_> {
         Ok(())
     }
 
-    /// Appends the copy of a dead letter to the queue at `key`, which has judged it by `load`.
+    /// Appends the copy of a dead letter to the queue at `key`, which has judged it by `load`, or holds it.
     pub(super) fn append_letter(
         &mut self,
         key: u32,
-        letter: &WaitingLetter,
+        (span, labels, annotation): (Span, Labels, &Annotation),
         (load, verdict): (Load, Verdict),
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
-        let WaitingLetter { span, labels, ref annotation, .. } = *letter;
         let units = WorkBudget::ROW + annotation.error_bytes() / HISTORY_BYTES_PER_UNIT;
         self.budget.spend_units(self.turn(Task::Reroute, key), units);
+        if verdict == Verdict::Hold {
+            return self
+                .hold(key, HeldCopy { span, labels, route: HeldRoute::DeadLetter(Box::new(annotation.clone())) });
+        }
         let bytes = self.index.content_bytes(span)?;
         let arrival = Arrival { span, bytes, priority: self.index.runs.get(span.run)?.priority(), labels: &[labels] };
         self.free_capacity(key, load.bytes, 0, emit)?;
@@ -208,6 +225,7 @@ impl Logs<'_> {
             copy.moved_at = Some(now);
             copy.failed_in = applied;
         })?;
+        self.report_gap(key, offset)?;
         if verdict == Verdict::DeadLetter { self.refuse_last(key) } else { Ok(()) }
     }
 

@@ -148,7 +148,10 @@ impl Logs<'_> {
                 self.hold_letters(key, &removed, DeathReason::Expired)?;
             }
         }
-        self.remove_annotations(key, &removed)?;
+        let missed = self.remove_annotations(key, &removed)?;
+        if reason.is_some_and(ReleaseReason::may_be_unread) {
+            self.postpone_gap(key, missed);
+        }
         let bytes = self.release_removed(key, &removed, reason)?;
         self.count_removed(key, removed.count(), bytes, reason);
         Ok(Some(removed))

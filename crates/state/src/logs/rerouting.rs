@@ -14,7 +14,7 @@ use super::parked::{Passage, passage};
 use super::work::Logs;
 use crate::catalog::amqp::declared::{Blocked, Declared};
 use crate::catalog::destination::{Destination, counted_bytes};
-use crate::catalog::router::{self, Found, Load, Route, Target, Verdict, permissions};
+use crate::catalog::router::{self, Found, Handling, Load, Route, Target, Verdict, permissions};
 use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::work::Work;
@@ -26,7 +26,7 @@ use crate::index::store::inconsistent;
 /// Where the copies of one dead letter go.
 #[derive(Default)]
 struct Plan {
-    /// The targets that take theirs now.
+    /// The targets that take theirs now, or for which it is held.
     delivered: Vec<(u32, (Load, Verdict))>,
     parked: Vec<(u32, Needs)>,
     /// The targets that miss it.
@@ -150,7 +150,7 @@ impl Logs<'_> {
         let load = Load { bytes: self.index.content_bytes(letter.span)?, ..Load::default() };
         self.index.add_copies(letter.span, 1)?;
         self.release_letter(log, number)?;
-        self.append_letter(key, &letter, (load, Verdict::Deliver), emit)
+        self.append_letter(key, letter.parts(), (load, Verdict::Deliver), emit)
     }
 
     /// Whether the queue at `key` has dead letters to route, or may have expired messages that are yet to become such.
@@ -255,6 +255,9 @@ impl Logs<'_> {
             return self.end_unrouted(key, number, true, emit).map(|()| true);
         };
         self.budget.spend_units(turn, found.units + found.targets.len() as u64);
+        if found.has_held() {
+            self.catalog.measure();
+        }
         let needs = Needs {
             bytes: self.index.content_bytes(letter.span)?,
             payload_bytes: payload_bytes.into(),
@@ -278,11 +281,13 @@ impl Logs<'_> {
             self.index.add_copies(letter.span, (delivered.len() + parked.len()) as u32)?;
             self.release_letter(log, number)?;
         }
-        self.count_skipped(&Route { omitted: found.omitted, ..missed }, 1, emit);
+        self.count_skipped(&Route { omitted: found.omitted, ..missed }, 1, emit)?;
         for (target, needs) in parked {
             self.park(key, number, target, ParkedLetter { letter: letter.clone(), needs })?;
         }
-        delivered.into_iter().try_for_each(|(target, judged)| self.append_letter(target, &letter, judged, emit))?;
+        delivered
+            .into_iter()
+            .try_for_each(|(target, judged)| self.append_letter(target, letter.parts(), judged, emit))?;
         Ok(true)
     }
 
@@ -327,7 +332,15 @@ impl Logs<'_> {
             let admits_move = budget.as_ref().is_none_or(|it| it.admits_move(catalog, account, target.key, cost));
             let mut claim =
                 |owner| is_first || budget.as_mut().is_none_or(|it| it.claim_with_reserve(catalog, owner, cost));
-            if !self.has_lane(key, target.key)
+            if target.handling() == Some(Handling::Hold) {
+                let load = Load { bytes, ..Load::default() };
+                match target.verdict(catalog, load) {
+                    Verdict::Hold if admits_move && claim(to.account) => {
+                        plan.delivered.push((target.key, (load, Verdict::Hold)))
+                    }
+                    _ => plan.missed.add(target, Verdict::Skip),
+                }
+            } else if !self.has_lane(key, target.key)
                 && let Passage::Open(load, verdict) = passage(catalog, key, target.key, needs)
                 && admits_move
                 && claim(to.account)

@@ -9,7 +9,7 @@ use std::ops::Range;
 use restante_proto::limits::{
     DECLINE_POSTPONE_MS, DECLINING_BUILDS_MAX, ERROR_BYTES_MAX, POSTPONE_MS, SHORT_ERROR_BYTES,
 };
-use restante_proto::queue::{DeadLetter, History, LeaseStatus, Nack, QueueSettings, RetryPolicy};
+use restante_proto::queue::{DeadLetter, History, LeaseStatus, Nack};
 use restante_proto::routing::DeathReason;
 use restante_proto::{ErrorCode, Time};
 
@@ -325,21 +325,10 @@ impl Logs<'_> {
         if destination.routes_dead_letters() {
             return self.fail_by_routing(key, &found, DeathReason::DeliveryLimit, emit);
         }
-        let namespace = destination.namespace;
         let origin = destination.address();
-        let name = self.catalog.dead_letter_queue(destination);
-        let account = (namespace, destination.account);
         let History { deliveries, attempts, last_error: error, is_cleared, .. } =
             *destination.history(self.index, found.first)?.unwrap_or_default();
-        let target = self.catalog.destinations.queue_key(namespace, &name).unwrap_or_else(|| {
-            let id = self.spare_id();
-            self.catalog.add_queue(
-                id,
-                account,
-                name,
-                QueueSettings { retry: RetryPolicy::UNLIMITED, ..self.catalog.initial_settings() },
-            )
-        });
+        let target = self.ensure_dead_letter_queue(key);
         let dead_letter = Some(DeadLetter { origin, attempts, error, at: self.catalog.utc });
         let history = History { deliveries, dead_letter, is_cleared, ..History::default() };
         let bytes = counted_bytes(1, self.index.bytes_of(&found)?);

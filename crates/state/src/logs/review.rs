@@ -75,11 +75,15 @@ impl Logs<'_> {
         })?;
         let destination = self.catalog.destination_mut(key);
         let in_flight = destination.queue().map_or(0, |queue| queue.in_flight);
-        let messages = destination.messages().saturating_sub(in_flight);
+        let messages = destination.messages().saturating_sub(in_flight) + destination.held_messages();
         destination.details_mut().purge = Some((0, destination.inbox.end()));
         if let Some(queue) = &mut destination.details_mut().queue {
             queue.cancelled.purged_up_to = queue.cancelled.last_number;
         }
+        if let Some(held) = &mut destination.details_mut().held {
+            held.purged_below = held.next;
+        }
+        self.catalog.wake_subscriber(key);
         self.enforce_limits(key, emit)?;
         self.review_later(key);
         Ok(Outcome::Removed { messages, more: false, as_of: None })

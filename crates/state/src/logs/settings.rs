@@ -14,7 +14,6 @@ use restante_proto::{Id, Name, NamespaceId, Quotas, Time};
 use super::work::Logs;
 use crate::catalog::destination::Role;
 use crate::catalog::queuing::consumers::Life;
-use crate::entry::budget::Task;
 use crate::entry::context::EffectSink;
 use crate::entry::work::Work;
 use crate::index::deadline::Deadline;
@@ -36,6 +35,8 @@ pub(super) fn work_of(sweep: &Sweep) -> Work {
         Sweep::DeletedLetters { .. } => Work::DeletedLetters,
         Sweep::DeletedParkedLetters => Work::DeletedParkedLetters,
         Sweep::DeletedCancelledJobs => Work::CancelledJobs,
+        Sweep::HeldCopies { .. } => Work::HeldCopies,
+        Sweep::DeletedHeldCopies => Work::DeletedHeldCopies,
         Sweep::DeletedKeys { .. } | Sweep::DeletedResults { .. } | Sweep::EndedFilters => Work::Cleanup,
     }
 }
@@ -48,7 +49,7 @@ impl Logs<'_> {
         if new.producer_idle_ms < old.producer_idle_ms {
             self.catalog.producers.idle_from = self.catalog.time;
         }
-        if new.offline_session_bytes != old.offline_session_bytes {
+        if (new.offline_session_bytes, new.offline_bytes) != (old.offline_session_bytes, old.offline_bytes) {
             self.catalog.remeasure_offline();
         }
         // A higher quota can also end the wait of a queue whose results have reached it.
@@ -138,7 +139,9 @@ impl Logs<'_> {
             (Sweep::DeletedLetters { numbers }, _) => self.sweep_deleted_letters(log, numbers)?,
             (Sweep::DeletedParkedLetters, _) => self.sweep_deleted_parked(log)?,
             (Sweep::DeletedCancelledJobs, _) => self.sweep_deleted_cancelled(log)?,
+            (Sweep::DeletedHeldCopies, _) => self.sweep_deleted_held(log, emit)?,
             (_, None) => None,
+            (Sweep::HeldCopies { from }, Some(key)) => self.sweep_held(key, from, emit)?,
             (Sweep::RetryNow { offsets }, Some(key)) => self.sweep_retry_now(key, offsets, emit)?,
             (Sweep::InboxSize, Some(key)) => (!self.shrink_inbox(key, emit)?).then_some(Sweep::InboxSize),
             (Sweep::RetentionTime { from }, Some(key)) => self.sweep_retained(key, from)?,
@@ -150,10 +153,14 @@ impl Logs<'_> {
         if let Some(rest) = rest {
             let position = match &rest {
                 // These have reported where they stopped.
-                Sweep::Quotas { .. } | Sweep::InboxSize | Sweep::DeletedParkedLetters | Sweep::DeletedCancelledJobs => {
-                    None
+                Sweep::Quotas { .. }
+                | Sweep::InboxSize
+                | Sweep::DeletedParkedLetters
+                | Sweep::DeletedCancelledJobs
+                | Sweep::DeletedHeldCopies => None,
+                Sweep::RetentionTime { from } | Sweep::Retries { from } | Sweep::HeldCopies { from } => {
+                    Some((0, *from, 0))
                 }
-                Sweep::RetentionTime { from } | Sweep::Retries { from } => Some((0, *from, 0)),
                 Sweep::DeletedLetters { numbers } => Some((0, numbers.start, 0)),
                 Sweep::RetryNow { offsets } => Some((0, offsets.start, offsets.end)),
                 Sweep::DeletedKeys { .. } | Sweep::DeletedResults { .. } | Sweep::EndedFilters => Some((0, 0, 0)),
@@ -164,11 +171,19 @@ impl Logs<'_> {
         Ok(())
     }
 
-    fn take_sweep_budget(&mut self) -> bool {
-        let has_budget = self.budget.allows(Task::Sweep);
-        self.budget.spend(Task::Sweep, has_budget.into());
-        self.work.has_stopped_sweep |= !has_budget;
-        has_budget
+    /// Starts a pass over the held copies of each destination that was woken.
+    #[inline]
+    pub(crate) fn review_holders(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
+        while let Some(log) = self.catalog.holders.pop_woken() {
+            self.report_resumed(Work::HeldCopies, log.0, (0, 0, 0));
+            self.sweep(log, Sweep::HeldCopies { from: 0 }, emit)?;
+        }
+        Ok(())
+    }
+
+    /// Discards the copies that were held for a destination, once it is deleted.
+    pub(crate) fn discard_held(&mut self, log: LogId, emit: EffectSink<'_>) -> io::Result<()> {
+        self.sweep(log, Sweep::DeletedHeldCopies, emit)
     }
 
     /// The end of a period, or the current time if it has ended.

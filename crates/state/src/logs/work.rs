@@ -7,6 +7,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use restante_proto::job::JobState;
 use restante_proto::messaging::internal::ANONYMOUS;
+use restante_proto::queue::{QueueSettings, RetryPolicy};
 use restante_proto::{Id, MessageId, Name, NamespaceId, Offset, Time};
 
 use crate::catalog::Catalog;
@@ -280,6 +281,18 @@ impl<'a> Logs<'a> {
         })
     }
 
+    /// The key of the dead-letter queue of the destination at `key`, which is added if it is missing.
+    pub(super) fn ensure_dead_letter_queue(&mut self, key: u32) -> u32 {
+        let destination = self.catalog.destinations.get(key);
+        let name = self.catalog.dead_letter_queue(destination);
+        let account = (destination.namespace, destination.account);
+        self.catalog.destinations.queue_key(account.0, &name).unwrap_or_else(|| {
+            let id = self.spare_id();
+            let settings = QueueSettings { retry: RetryPolicy::UNLIMITED, ..self.catalog.initial_settings() };
+            self.catalog.add_queue(id, account, name, settings)
+        })
+    }
+
     /// Whether a turn of [`Task::Remove`] may remove more. An entry may always remove as many messages as it has appended.
     pub(super) fn may_remove(&self, turn: Turn) -> bool {
         match self.budget.is_shared() {
@@ -296,6 +309,14 @@ impl<'a> Logs<'a> {
         } else {
             self.work.removed += rows;
         }
+    }
+
+    /// Whether a sweep may take one more row, which is then spent.
+    pub(super) fn take_sweep_budget(&mut self) -> bool {
+        let has_budget = self.budget.allows(Task::Sweep);
+        self.budget.spend(Task::Sweep, has_budget.into());
+        self.work.has_stopped_sweep |= !has_budget;
+        has_budget
     }
 
     /// Whether the entry may delete one more object or last value. The caller adds its cost.

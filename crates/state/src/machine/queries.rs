@@ -12,6 +12,7 @@ use restante_proto::monitoring::cluster::VoterCount;
 use restante_proto::queue::{LeaseStatus, Tags};
 use restante_proto::request::command::Command;
 use restante_proto::request::query::{Answer, Query};
+use restante_proto::routing::ConnectionId;
 use restante_proto::security::auth::Actor;
 use restante_proto::security::permission::Grants;
 use restante_proto::wire::client::ClientInfo;
@@ -144,12 +145,12 @@ impl StateMachine {
     /// In doubt the answer is `true`, because the sender then only logs the message once more.
     pub fn promise_room(
         &self,
-        actor: &Actor,
+        sender: (&Actor, ConnectionId),
         message: (&Target<'_>, &[u8]),
         promised: &mut PromisedRoom,
         work: &mut WorkBudget,
     ) -> bool {
-        self.catalog.promise_room(actor, message, promised, work)
+        self.catalog.promise_room(sender, message, promised, work)
     }
 
     /// Whether a lease with a deadline or a grace period is running, which an outage would extend.

@@ -110,8 +110,15 @@ impl StateMachine {
         let outage_since = header.follows_outage.then_some(self.catalog.time);
         // Loading a checkpoint wakes queues too, which must not make this replica differ from the others.
         self.catalog.waiting_letters.take_woken();
+        self.catalog.holders.clear_woken();
         if header.time.elapsed >= self.catalog.time {
+            let is_stepped_back = header.time.utc < self.catalog.utc;
             self.catalog.set_stamp(header.time);
+            if is_stepped_back {
+                // The JWT of a route's owner may be valid again.
+                self.catalog.waiting_letters.wake_all();
+                self.catalog.wake_holders();
+            }
         }
         let now = self.catalog.stamp();
         if let Some(restore) = &mut self.catalog.last_restore {

@@ -215,6 +215,7 @@ impl Reader<'_> {
         let common = Stats {
             retrying: destination.details().retrying,
             delayed: destination.details().delayed,
+            suspended: destination.held_messages(),
             bytes: inbox.backlog_bytes().saturating_add(destination.tier().bytes),
             oldest_age_ms: self.age_after(destination, 0, now)?,
             counters: meter.counters(),

@@ -190,7 +190,8 @@ pub(super) fn list<'a>(
                 subscriber: address.clone(),
                 subscriber_id: *id,
                 filter: filter.clone(),
-                when_full: subscribed.when_full,
+                when_full: catalog.shown_policy(subscribed, filter),
+                is_stated: subscribed.is_stated,
                 suspended: subscriber.is_some_and(|it| reader.is_suspended(subscribed, it, filter, step)),
                 owners: catalog.subscription_owners(namespace, address, filter),
             }))

@@ -130,12 +130,23 @@ impl Reader<'_> {
         while let Some((owner, kind, after)) = unchecked.last_mut() {
             for (key, bytes) in self.catalog.accounts.objects(*owner, *kind, after.clone()) {
                 step.begin_item()?;
-                *count += u64::from(self.describe(*kind, key, bytes, step).is_some_and(|it| it.is_suspended));
+                let is_suspended = self.describe(*kind, key, bytes, step).is_some_and(|it| it.is_suspended);
+                *count += u64::from(is_suspended && !self.awaits_login(*owner, *kind, key));
                 *after = Some(key.clone());
             }
             unchecked.pop();
         }
         Ok(())
+    }
+
+    /// Whether an object is the subscription of an inbox whose owner's JWT has expired. That is usual for a user who is offline, and
+    /// needs no operator.
+    fn awaits_login(&self, owner: Principal, kind: Resource, key: &ObjectKey) -> bool {
+        let catalog = self.catalog;
+        let subscriber = catalog.owner_of(split_subscription_key(key).0).filter(|_| kind == Resource::Subscriptions);
+        catalog.rules().keeps_routed_copies()
+            && subscriber.is_some_and(|key| catalog.destinations.get(key).role.is_inbox())
+            && catalog.accounts.get(owner).is_some_and(|account| catalog.has_expired_login(&account.record.actor))
     }
 
     fn describe(&self, kind: Resource, key: &ObjectKey, bytes: u64, step: &mut ScanStep) -> Option<StoredObject> {

@@ -88,6 +88,7 @@ fn add_records(schema: &mut Schema, release: Release) {
             Kind::WaitingLetter => schema.root::<letters::WaitingLetter>(name),
             Kind::CancelledRow => schema.root::<crate::index::cancelled::CancelledRow>(name),
             Kind::ParkedLetter => schema.root::<letters::ParkedLetter>(name),
+            Kind::HeldCopy => schema.root::<crate::index::held_copies::HeldCopy>(name),
             Kind::InLine => schema.root::<relations::InLine>(name),
             Kind::Head => schema.root::<letters::Head>(name),
             Kind::Tiered => schema.root::<tiered::TieredRow>(name),

@@ -50,7 +50,7 @@ impl RequestSession {
         let Command::Operate { operation: Operation::Access(change), .. } = command else { return None };
         let work = match change {
             AccessChange::ImportPassword { user, .. } => Work::EndLogins(user.clone()),
-            AccessChange::DeleteUser { user } => Work::ReportEnded(self.describe_ending(user)?),
+            AccessChange::DeleteUser { user, .. } => Work::ReportEnded(self.describe_ending(user)?),
             _ => return None,
         };
         let (has_succeeded, outcome) = oneshot::channel();

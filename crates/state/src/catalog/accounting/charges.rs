@@ -221,6 +221,10 @@ impl Catalog {
             Some(account) if account.record.is_outdated_by(actor) => {
                 self.update_account(*principal, |record| record.actor = actor.clone());
                 self.recheck_suspended();
+                if !self.holders.is_empty() {
+                    self.measure();
+                    self.wake_holders_of(*principal);
+                }
             }
             Some(_) => {}
         }

@@ -3,7 +3,7 @@
 //! A resource of `None` stands for bytes of storage.
 
 use restante_proto::limits::usage::{LimitScope, Resource, ShareExceeded, share};
-use restante_proto::limits::{DESTINATION_COST_BYTES, RESERVED_ACCESS_BYTES, RESERVED_RESULTS};
+use restante_proto::limits::{ACK_MARGIN_DIVISOR, DESTINATION_COST_BYTES, RESERVED_ACCESS_BYTES, RESERVED_RESULTS};
 use restante_proto::{ErrorCode, ExceededQuota, NamespaceId, SendRejection};
 use rustc_hash::FxHashMap;
 
@@ -21,6 +21,8 @@ pub(crate) struct Budget {
     quota: Option<u64>,
     used: u64,
     claimed: FxHashMap<Principal, u64>,
+    /// If set, [claims](Self::claim) may exceed each limit by its reserve, and by this much more.
+    overdraft: Option<u64>,
 }
 
 fn with_reserve(limit: u64) -> u64 {
@@ -38,10 +40,20 @@ impl Budget {
         Self { used: self.used.saturating_add(amount), ..self }
     }
 
+    /// The budget for a publish that an [`Overdraft`](crate::catalog::amqp::connections::Overdraft) covers. See [`Self::overdraft`].
+    pub fn with_overdraft(self, overdraft: Option<u64>) -> Self {
+        Self { overdraft, ..self }
+    }
+
+    /// How far a claim may go under `limit`.
+    fn reach(&self, limit: u64) -> u64 {
+        self.overdraft.map_or(limit, |more| limit.saturating_add(limit / ACK_MARGIN_DIVISOR).saturating_add(more))
+    }
+
     /// The namespace's own limit, if it is reached. One command may overshoot it, which harms no
     /// other namespace.
     pub fn reached_quota(&self) -> Option<u64> {
-        self.quota.filter(|quota| self.used >= *quota)
+        self.quota.filter(|quota| self.used >= self.reach(*quota))
     }
 
     /// Whether `amount` fits every limit, whichever accounts it is charged to.
@@ -76,12 +88,12 @@ impl Budget {
     ) -> Result<(), ShareExceeded> {
         let resource = self.resource;
         let after = self.used.saturating_add(amount);
-        if let Some((scope, limit)) = self.of_cluster.filter(|(_, limit)| after > *limit) {
+        if let Some((scope, limit)) = self.of_cluster.filter(|(_, limit)| after > self.reach(*limit)) {
             return Err(ShareExceeded { resource, scope, limit });
         }
         if !self.is_ample_for(amount)
             && let Some((own, limit)) = self.share_of(catalog, owner)
-            && own.saturating_add(amount) > limit
+            && own.saturating_add(amount) > self.reach(limit)
         {
             let scope = if caller == owner { LimitScope::User } else { LimitScope::Owner };
             return Err(ShareExceeded { resource, scope, limit });
@@ -114,7 +126,7 @@ impl Budget {
         bytes: u64,
     ) -> Result<(), ShareExceeded> {
         if let Some((own, limit)) = self.share_of_destination(catalog, caller, key)
-            && own.saturating_add(bytes) > limit
+            && own.saturating_add(bytes) > self.reach(limit)
         {
             return Err(ShareExceeded { resource: None, scope: LimitScope::Owner, limit });
         }
@@ -184,7 +196,7 @@ impl Catalog {
             1 => (LimitScope::Cluster, available),
             _ => (LimitScope::Namespace, share(available)),
         });
-        Budget { resource, of_cluster, quota, used, claimed: FxHashMap::default() }
+        Budget { resource, of_cluster, quota, used, claimed: FxHashMap::default(), overdraft: None }
     }
 
     /// The current budget of a namespace, or `None` if no limit applies.
@@ -242,13 +254,15 @@ impl Catalog {
         self.budget(namespace, None).is_none_or(|budget| budget.admits_move(self, owner, to, bytes))
     }
 
-    /// Checks that the destination at `key` may dead-letter a message that counts `bytes`. If its dead-letter queue is
-    /// missing, that must fit the reserves of its owner.
+    /// Checks that the destination at `key` may dead-letter a message that counts `bytes`.
     pub(crate) fn check_dead_letter(&mut self, key: u32, bytes: u64) -> Result<(), ShareExceeded> {
+        if self.destinations.get(key).routes_dead_letters() { Ok(()) } else { self.check_dead_letter_queue(key, bytes) }
+    }
+
+    /// Checks that the dead-letter queue of the destination at `key` may take a message that counts `bytes`. If it is missing, it must
+    /// fit the reserves of its owner.
+    pub(crate) fn check_dead_letter_queue(&mut self, key: u32, bytes: u64) -> Result<(), ShareExceeded> {
         let origin = self.destinations.get(key);
-        if origin.routes_dead_letters() {
-            return Ok(());
-        }
         let namespace = origin.namespace;
         let owner = origin.account;
         match self.destinations.queue_key(namespace, &self.dead_letter_queue(origin)) {

@@ -165,6 +165,25 @@ impl Catalog {
         self.is_at_quota(key, bytes, extra_slots) || self.refuses_by_length(key, (1 + extra_slots, bytes))
     }
 
+    /// Whether the destination at `key` is a queue that the cluster's quota lets take a message and `extra_slots` slots, although a
+    /// limit of its own may not.
+    pub(crate) fn keeps_beyond_limits(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
+        let Destination { role, inbox, .. } = self.destinations.get(key);
+        let mut limits = self.limits(key);
+        limits.max_messages = limits.max_messages.max(self.quotas.inbox_messages);
+        limits.max_bytes = limits.max_bytes.max(self.quotas.inbox_bytes);
+        *role == Role::Queue && !limits.are_exceeded(inbox.used_slots() + extra_slots, inbox.used_bytes(), bytes)
+    }
+
+    /// The messages and the counted bytes that a queue holds, with the dead letters that exceed their own limits.
+    pub(crate) fn charged_to(&self, queue: &Destination) -> (u64, u64) {
+        let excess = self.dead_letters_of(queue).map_or((0, 0), |((count, size), allowed)| {
+            (count.saturating_sub(allowed.max_messages), size.saturating_sub(allowed.max_bytes))
+        });
+        let slots = queue.inbox.used_slots();
+        (slots.saturating_add(excess.0), counted_bytes(slots, queue.inbox.used_bytes()).saturating_add(excess.1))
+    }
+
     /// Whether a message of `bytes` bytes alone exceeds a log's byte limit.
     pub(crate) fn is_too_small(&self, key: u32, bytes: u64) -> bool {
         counted_bytes(1, bytes) > self.limits(key).max_bytes

@@ -19,6 +19,19 @@ pub(crate) struct Connection {
     pub server: Name,
     pub label: ConnectionLabel,
     pub opened_at: Timestamp,
+    #[serde(default, with = "restante_proto::release::v0_5")]
+    pub overdraft: Option<Box<Overdraft>>,
+}
+
+/// The acks that wait for the blocked publishes of a connection. See [`super::overdraft`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Overdraft {
+    /// The sequence of the last publish that it covers.
+    pub up_to: u64,
+    /// The messages and the counted bytes that the acks will free in each queue, less what publishes have used of them.
+    pub credit: BTreeMap<LogId, (u64, u64)>,
+    /// The counted bytes that they will free in all queues, less what publishes have stored.
+    pub bytes: u64,
 }
 
 fn unlist<K: Ord, V: Ord>(index: &mut BTreeMap<K, BTreeSet<V>>, key: &K, value: &V) {
@@ -47,6 +60,12 @@ impl Connections {
 
     pub fn get(&self, id: Id) -> Option<&Connection> {
         self.by_id.get(&id)
+    }
+
+    pub fn set_overdraft(&mut self, id: Id, overdraft: Overdraft) {
+        if let Some(connection) = self.by_id.get_mut(&id) {
+            connection.overdraft = Some(Box::new(overdraft));
+        }
     }
 
     pub fn first_from(&self, from: Bound<Id>) -> Option<(&Id, &Connection)> {

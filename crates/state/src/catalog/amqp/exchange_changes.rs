@@ -38,6 +38,7 @@ impl Catalog {
             {
                 stored.declarers = declarers;
                 self.changes.touch(DirtyKey::Routing(id));
+                self.wake_targets(id);
             }
             return Ok(true);
         }
@@ -56,6 +57,7 @@ impl Catalog {
         self.check_new(context.acting, Resource::Topics, OBJECT_COST_BYTES)?;
         self.exchanges.insert(context.id, RoutingObject::Exchange(stored));
         self.changes.touch(DirtyKey::Routing(context.id));
+        self.wake_targets(context.id);
         Ok(false)
     }
 
@@ -117,6 +119,7 @@ impl Catalog {
         let stored = StoredBinding { namespace, owner, binding: Arc::new(binding), source, target, may_skip };
         self.exchanges.insert(context.id, RoutingObject::Binding(stored));
         self.changes.touch(DirtyKey::Routing(context.id));
+        self.wake_targets(context.id);
         Ok(existed)
     }
 
@@ -140,8 +143,21 @@ impl Catalog {
     }
 
     pub(in crate::catalog) fn remove_routing_object(&mut self, id: Id) {
+        self.wake_targets(id);
         self.exchanges.remove(id);
         self.changes.touch(DirtyKey::Routing(id));
+    }
+
+    /// Has the held copies examined that an exchange or a binding may lead to.
+    fn wake_targets(&mut self, id: Id) {
+        match self.exchanges.objects().get(&id).filter(|_| !self.holders.is_empty()) {
+            Some(RoutingObject::Binding(it)) if matches!(it.binding.target, BindingTarget::Queue(_)) => {
+                self.holders.wake(LogId(it.target.0))
+            }
+            Some(RoutingObject::Binding(it)) => self.holders.wake_queues(it.namespace),
+            Some(RoutingObject::Exchange(it)) => self.holders.wake_queues(it.namespace),
+            None => {}
+        }
     }
 
     fn existing_exchange(&self, namespace: NamespaceId, name: &Name) -> Result<Exchange<'_>, ErrorCode> {

@@ -7,6 +7,7 @@ pub(crate) mod declared;
 mod exchange_changes;
 pub(crate) mod exchanges;
 pub(crate) mod lengths;
+pub(crate) mod overdraft;
 pub(crate) mod parked;
 pub(crate) mod policies;
 mod policy_changes;

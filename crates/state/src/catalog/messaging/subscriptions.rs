@@ -25,6 +25,15 @@ use crate::entry::effect::Effect;
 use crate::index::Index;
 use crate::index::reason::ReleaseReason;
 
+/// What a request to subscribe says about a full subscriber.
+#[derive(Clone, Copy)]
+pub(crate) enum PolicyRequest {
+    Stated(WhenFull),
+    Unstated,
+    /// It has the form of 0.4, which does not tell a choice from the default.
+    Previous(WhenFull),
+}
+
 impl Catalog {
     pub(crate) fn create_topic(&mut self, context: CommandContext<'_>, name: &str) -> Result<Outcome, ErrorCode> {
         if self.topics.id_of(context.namespace(), name).is_some() {
@@ -81,16 +90,30 @@ impl Catalog {
         context: CommandContext<'_>,
         subscriber: &Address,
         filter: &str,
-        when_full: WhenFull,
+        request: PolicyRequest,
     ) -> Result<Outcome, ErrorCode> {
         let key = self.subscriber_key(context.namespace(), subscriber)?;
         NameKind::Filter.check(filter).map_err(malformed)?;
-        let mut subscribed = Subscribed::new(when_full, context.principal(), Feed::Always);
-        if let Some(first) = self.shared_subscription(key, filter).filter(|_| self.rules().adds_owners()) {
+        let existing = self.shared_subscription(key, filter).filter(|_| self.rules().adds_owners());
+        let (when_full, is_stated) = match (request, existing) {
+            (PolicyRequest::Stated(when_full), _) => (when_full, true),
+            (PolicyRequest::Unstated, Some(it)) => (it.when_full, it.is_stated),
+            (PolicyRequest::Unstated, None) if matches!(subscriber, Address::Queue(_)) => (WhenFull::Reject, false),
+            (PolicyRequest::Unstated, None) => (WhenFull::Skip, false),
+            (PolicyRequest::Previous(when_full), _) => {
+                (when_full, existing.is_some_and(|it| it.is_stated && it.when_full == when_full))
+            }
+        };
+        let mut subscribed = Subscribed { is_stated, ..Subscribed::new(when_full, context.principal(), Feed::Always) };
+        if let Some(first) = existing {
             let others =
                 self.co_owners_with(first.by, &first.co_owners.as_deref().cloned().unwrap_or_default(), context.acting);
-            subscribed =
-                Subscribed { when_full, co_owners: others.map(Arc::new).or(first.co_owners.clone()), ..*first };
+            subscribed = Subscribed {
+                when_full,
+                is_stated,
+                co_owners: others.map(Arc::new).or(first.co_owners.clone()),
+                ..*first
+            };
         }
         if !is_topic(filter) {
             if !self.config_mut(key).filters.contains_key(filter) {
@@ -137,6 +160,7 @@ impl Catalog {
             subscribers.insert(subscriber, (key, subscribed.clone()));
             self.config_mut(key).topics.insert(id, subscribed);
             self.changes.touch(DirtyKey::Subscriber(id, subscriber));
+            self.wake_subscriber(key);
         }
     }
 
@@ -161,7 +185,13 @@ impl Catalog {
         {
             self.config_mut(key).topics.remove(&id);
             self.changes.touch(DirtyKey::Subscriber(id, subscriber));
+            self.wake_subscriber(key);
         }
+    }
+
+    /// Has the copies that are held for the destination at `key` examined, because its subscriptions have changed.
+    pub(crate) fn wake_subscriber(&mut self, key: u32) {
+        self.holders.wake(self.destinations.get(key).log_id());
     }
 
     /// Adds a filter subscription of a client or a queue, or replaces it. The filter must be valid.
@@ -178,6 +208,7 @@ impl Catalog {
         self.config_mut(key).filters.insert(filter.clone(), subscribed.clone());
         self.topics.subscribe(namespace, filter.clone(), subscriber, key, subscribed);
         self.changes.touch(DirtyKey::Subscription(subscriber, filter));
+        self.wake_subscriber(key);
     }
 
     /// Removes a filter subscription of a client or a queue, if it exists.
@@ -187,6 +218,7 @@ impl Catalog {
             let filter = Filter::from(filter);
             self.topics.unsubscribe(subscriber.namespace, &filter, subscriber.id);
             self.changes.touch(DirtyKey::Subscription(subscriber.id, filter));
+            self.wake_subscriber(key);
         }
     }
 
@@ -221,6 +253,7 @@ impl Catalog {
         self.topics.end_filters(id, EndedFilters { namespace, filters });
         self.changes.dirty_keys.insert(DirtyKey::EndedFilters(id));
         self.remeasure_filters(key, owners);
+        self.wake_subscriber(key);
         for (source, subscription) in std::mem::take(&mut session.subscriptions) {
             match source {
                 Source::Topics(name) => self.ended_names.push(name),

@@ -39,11 +39,14 @@ pub(crate) struct Subscribed {
     /// The users who have repeated it. A session's subscription has none.
     #[serde(default, with = "restante_proto::release::v0_4")]
     pub co_owners: Option<Arc<CoOwners>>,
+    /// Whether a request has stated `when_full`.
+    #[serde(default, with = "restante_proto::release::v0_5")]
+    pub is_stated: bool,
 }
 
 impl Subscribed {
     pub const fn new(when_full: WhenFull, by: Principal, feed: Feed) -> Self {
-        Self { when_full, by, feed, co_owners: None }
+        Self { when_full, by, feed, co_owners: None, is_stated: false }
     }
 
     pub fn co_owners(&self) -> &[Actor] {
@@ -66,14 +69,6 @@ impl Feed {
     pub fn of(subscription: &SessionSubscription) -> Self {
         if subscription.is_at_most_once { Self::AtMostOnce } else { Self::Session }
     }
-}
-
-/// How a subscriber takes a publish. The least of those of its subscriptions applies.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Policy {
-    /// Whether the quotas of offline sessions apply.
-    pub is_offline: bool,
-    pub when_full: WhenFull,
 }
 
 /// The cache of matching subscriptions is cleared when it holds this many topics.

@@ -1,17 +1,24 @@
 //! Limits what is stored for offline sessions, so that a device that is switched off harms no other client.
 //!
-//! A group whose members are all offline counts as one such session. Each may hold `offline_session_bytes`. They share
-//! `offline_bytes` by the rule of [`restante_proto::limits::usage`]: by namespace, then by user, and then by session. So those that
-//! are away for long leave space for one that has just lost its connection.
+//! A group whose members are all offline counts as one such session. The copies that are held for a suspended route count
+//! too, wherever they are. All share `offline_bytes` by the rule of [`restante_proto::limits::usage`]: by namespace, then by user, and
+//! then by destination. So those that are away for long leave space for one that has just lost its connection.
 
-use restante_proto::limits::usage::share;
+use restante_proto::Time;
+use restante_proto::limits::usage::{Resource, share};
+use restante_proto::limits::{OFFLINE_SESSION_BYTES_DEFAULT, SESSION_EVICTION_MS, SESSION_EVICTION_PERCENT};
 use restante_proto::messaging::session::Source;
 use restante_proto::messaging::sharing::WhenFull;
 
-use super::sessions::StoredSession;
+use super::sessions::{SessionLink, StoredSession};
+use crate::catalog::changes::DirtyKey;
 use crate::catalog::destination::{Destination, Role, counted_bytes};
-use crate::catalog::messaging::topics::{Feed, Policy};
+use crate::catalog::messaging::topics::Feed;
 use crate::catalog::objects::Catalog;
+use crate::catalog::router::policy::{Handling, Policy};
+
+/// The default of `offline_session_bytes` in 0.4.
+const PREVIOUS_SESSION_BYTES: u64 = 64 << 20;
 
 fn pending_bytes(destination: &Destination) -> u64 {
     counted_bytes(destination.inbox.used_slots(), destination.inbox.used_bytes())
@@ -33,28 +40,30 @@ impl Catalog {
         &self,
         key: u32,
         feed: Feed,
-        when_full: WhenFull,
+        handling: Handling,
         is_at_most_once: bool,
     ) -> Option<Policy> {
         if feed == Feed::Always {
-            return Some(Policy { is_offline: false, when_full });
+            return Some(handling.into());
         }
-        let is_offline = self.is_offline(key);
+        let is_offline = handling == Handling::Hold || self.is_offline(key);
         let may_be_lost = is_at_most_once || feed == Feed::AtMostOnce;
         let skips = may_be_lost || (is_offline && self.quotas.offline_when_full == WhenFull::Skip);
-        let policy = Policy { is_offline, when_full: if skips { WhenFull::Skip } else { when_full } };
-        (!is_offline || !may_be_lost || self.quotas.offline_qos0).then_some(policy)
+        let handling = if skips || handling == Handling::Keep { handling.max(Handling::Skip) } else { handling };
+        (!is_offline || !may_be_lost || self.quotas.offline_qos0).then_some(Policy { is_offline, handling })
     }
 
     /// What the destination at `key` counts against `offline_bytes`. A backlog from before it went offline counts only up to
-    /// its own limit, or one slow client could use up the quota of all.
+    /// what it could have got since, or one slow client could use up the quota of all.
     pub(in crate::catalog) fn offline_bytes(&self, key: u32) -> u64 {
-        let bytes = pending_bytes(self.destinations.get(key)).min(self.quotas.offline_session_bytes);
-        if bytes > 0 && self.is_offline(key) { bytes } else { 0 }
+        let destination = self.destinations.get(key);
+        let most = if self.rules().shares_offline_quota() { share(self.quotas.offline_bytes) } else { u64::MAX };
+        let bytes = pending_bytes(destination).min(self.quotas.offline_session_bytes).min(most);
+        destination.held_bytes().saturating_add(if bytes > 0 && self.is_offline(key) { bytes } else { 0 })
     }
 
-    /// Whether the offline destination at `key` can take `bytes` more, even if the others together take `others` more. The
-    /// accounts must be measured.
+    /// Whether the destination at `key` can take `bytes` more under the quotas of offline sessions, even if the others together take
+    /// `others` more. The accounts must be measured.
     pub(crate) fn fits_offline(&self, key: u32, bytes: u64, others: u64) -> bool {
         let destination = self.destinations.get(key);
         let cluster = self.accounts.cluster.offline_bytes;
@@ -69,7 +78,44 @@ impl Catalog {
             let left = limit.saturating_sub(taken);
             if has_share { share(left) } else { left }
         });
-        pending_bytes(destination).saturating_add(bytes) <= limit.min(self.quotas.offline_session_bytes)
+        let needed = destination.held_bytes().saturating_add(bytes);
+        match self.is_offline(key) {
+            true => pending_bytes(destination).saturating_add(needed) <= limit.min(self.quotas.offline_session_bytes),
+            false => needed <= limit,
+        }
+    }
+
+    /// The client of the session that must end to make room: the one without an expiry that has been away longest, if that is long,
+    /// and the cluster is near the quota on offline sessions or on clients.
+    pub(crate) fn evicted_session(&mut self) -> Option<u32> {
+        let (since, log) = self.sessions.longest_away()?;
+        let key = self.owner_of(log).filter(|_| self.has_expired(Time(since.0.saturating_add(SESSION_EVICTION_MS))))?;
+        self.measure();
+        let shares = [self.access.namespaces.len() > 1, self.has_share(self.destinations.get(key).account)];
+        let is_near = |used: u64, limit: u64| {
+            let reachable =
+                shares.into_iter().fold(limit, |limit, has_share| if has_share { share(limit) } else { limit });
+            u128::from(used) * 100 >= u128::from(reachable) * u128::from(SESSION_EVICTION_PERCENT)
+        };
+        let totals = &self.accounts.cluster;
+        let is_crowded = is_near(totals.offline_bytes, self.quotas.offline_bytes)
+            || is_near(totals.of(Resource::Clients).count, self.quotas.clients);
+        is_crowded.then_some(key)
+    }
+
+    /// Replaces the fixed default limit of 0.4, and starts to count the time away of the sessions that never expire.
+    pub(crate) fn start_sharing_offline_quota(&mut self) {
+        if self.quotas.offline_session_bytes == PREVIOUS_SESSION_BYTES {
+            self.quotas.offline_session_bytes = OFFLINE_SESSION_BYTES_DEFAULT;
+        }
+        let away = self.sessions.by_log.iter().filter(|(_, it)| it.link == SessionLink::Disconnected { until: None });
+        for log in Vec::from_iter(away.map(|(log, _)| *log)) {
+            let Some(mut session) = self.sessions.take(log) else { continue };
+            session.away_since = Some(self.time);
+            self.sessions.put(log, session);
+            self.changes.touch(DirtyKey::Session(log));
+        }
+        self.remeasure_offline();
     }
 
     /// Has the inbox at `key` and the groups of its `session` measured again. Call it when they may have gone offline or
@@ -85,6 +131,8 @@ impl Catalog {
             && let Some(queue) = self.destinations.queue_key(self.destinations.get(key).namespace, &queue)
         {
             self.changes.remeasure(queue, self.destinations.get_mut(queue));
+            // The group may have gained or lost a member who can read what is held for it.
+            self.holders.wake(self.destinations.get(queue).log_id());
         }
     }
 

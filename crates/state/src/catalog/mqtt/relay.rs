@@ -8,7 +8,7 @@ use restante_proto::{NamespaceId, Offset, ReplicaId};
 
 use crate::catalog::messaging::topics::Feed;
 use crate::catalog::objects::Catalog;
-use crate::catalog::router::{self, PublishChecks};
+use crate::catalog::router::{self, Handling, PublishChecks};
 use crate::entry::work::WorkBudget;
 
 impl Catalog {
@@ -38,10 +38,10 @@ impl Catalog {
             if checks.units >= budget.left() {
                 return None;
             }
-            match checks.policy(subscribed, key) {
-                Some(when_full) => {
-                    self.feed_policy(key, subscribed.feed, when_full, true).map(|_| Some(subscribed.feed))
-                }
+            match checks.handling(subscribed, key) {
+                Some(handling) => self
+                    .feed_policy(key, subscribed.feed, handling, true)
+                    .map(|_| (handling != Handling::Hold).then_some(subscribed.feed)),
                 // A suspended subscription counts what it skips, unless its subscriber has a session.
                 None => self.session(key).is_none().then_some(None),
             }

@@ -68,6 +68,9 @@ pub(crate) struct StoredSession {
     /// The topic from which the unfinished replay of each filter continues.
     #[serde(default, with = "restante_proto::release::v0_3")]
     pub replays: BTreeMap<Name, Name>,
+    /// When it lost its connection, while it is offline and has no expiry.
+    #[serde(default, with = "restante_proto::release::v0_5")]
+    pub away_since: Option<Time>,
 }
 
 impl StoredSession {
@@ -136,6 +139,7 @@ impl StoredSession {
             superseded: Vec::new(),
             superseded_bytes: 0,
             replays: BTreeMap::new(),
+            away_since: None,
         }
     }
 }
@@ -145,6 +149,8 @@ impl StoredSession {
 pub(crate) struct Sessions {
     pub by_log: BTreeMap<LogId, Box<StoredSession>>,
     due: BTreeSet<(Time, LogId)>,
+    /// By [`StoredSession::away_since`].
+    away: BTreeSet<(Time, LogId)>,
     /// The sessions in each [`Source::Group`], by the group's queue.
     members: BTreeMap<(NamespaceId, Name), BTreeSet<LogId>>,
     reserved: BTreeSet<(Principal, LogId)>,
@@ -156,6 +162,11 @@ impl Sessions {
         self.due.first().copied()
     }
 
+    /// The offline session without an expiry that lost its connection first.
+    pub fn longest_away(&self) -> Option<(Time, LogId)> {
+        self.away.first().copied()
+    }
+
     /// Adds a session that was read from a checkpoint.
     pub fn load(&mut self, namespace: NamespaceId, log: LogId, session: Box<StoredSession>) {
         session.subscriptions.keys().for_each(|source| self.join(namespace, source, log));
@@ -164,6 +175,7 @@ impl Sessions {
 
     pub fn put(&mut self, log: LogId, session: Box<StoredSession>) {
         self.due.extend(session.due().map(|at| (at, log)));
+        self.away.extend(session.away_since.map(|since| (since, log)));
         self.reserved.extend(session.is_reserved.then_some((session.owner, log)));
         self.by_log.insert(log, session);
     }
@@ -172,6 +184,7 @@ impl Sessions {
         let session = self.by_log.remove(&log)?;
         self.reserved.remove(&(session.owner, log));
         session.due().map(|at| self.due.remove(&(at, log)));
+        session.away_since.map(|since| self.away.remove(&(since, log)));
         Some(session)
     }
 

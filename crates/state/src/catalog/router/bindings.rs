@@ -7,7 +7,6 @@ use restante_proto::routing::PolicySubject;
 use std::cell::OnceCell;
 
 use restante_proto::limits::{FANOUT_MAX, OBJECT_COST_BYTES, ROUTE_UNITS_MAX};
-use restante_proto::messaging::sharing::WhenFull;
 use restante_proto::routing::arguments::HeaderMatch;
 use restante_proto::routing::dry_run::DryRunStatus;
 use restante_proto::routing::{Arguments, BindingTarget, ExchangeKind, RouteKind, TOPIC_EXCHANGE, Value, headers};
@@ -15,7 +14,8 @@ use restante_proto::security::permission::{Action, Grants, Kind};
 use restante_proto::{Id, NamespaceId};
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use super::permissions::{Owners, may_bind, may_use_alternate, policy};
+use super::permissions::{Owners, handling, may_bind, may_use_alternate};
+use super::policy::Handling;
 use super::targets::Traced;
 use super::targets::{Found, Target};
 use crate::catalog::amqp::exchanges::{Exchange, StoredBinding, StoredExchange, binding_bytes};
@@ -28,8 +28,9 @@ use crate::index::log::LogId;
 const USER_UNITS: u64 = 8;
 /// The work that the bindings of one user may take, once a search has exceeded [`ROUTE_UNITS_MAX`].
 const SHARE_UNITS: u64 = ROUTE_UNITS_MAX / 8;
-/// The same for a user who may manage the exchange.
-const MANAGER_SHARE_UNITS: u64 = ROUTE_UNITS_MAX / 2;
+/// The same for all users together who may not manage the exchange. In 0.4 it applies to each who may, unless the message was published
+/// there.
+const HALF_UNITS: u64 = ROUTE_UNITS_MAX / 2;
 /// Passing over this many bindings takes one unit of work.
 const PASSED_PER_UNIT: u64 = 8;
 
@@ -99,6 +100,8 @@ pub(super) fn matches_pattern(pattern: &str, key: &str, work: &mut WorkBudget) -
 #[derive(Default)]
 struct Shares {
     spent: FxHashMap<Principal, u64>,
+    /// The sum for the bindings that may not make a publisher wait.
+    spent_by_others: u64,
     /// Number of bindings that were not examined.
     passed: u64,
 }
@@ -108,15 +111,18 @@ struct Search<'a> {
     catalog: &'a Catalog,
     message: Message<'a>,
     table: OnceCell<Arguments>,
-    grants: FxHashMap<Principal, Option<Grants>>,
+    /// See [`Catalog::route_grants`].
+    grants: FxHashMap<Principal, Option<(Grants, bool)>>,
     sender_grants: OnceCell<Option<Grants>>,
-    /// The exchanges to which others have passed the message, each with the policy of the path to it.
-    pending: Vec<(Exchange<'a>, WhenFull)>,
-    queues: Vec<(u32, WhenFull)>,
+    /// The exchanges to which others have passed the message, each with the handling of the path to it.
+    pending: Vec<(Exchange<'a>, Handling)>,
+    queues: Vec<(u32, Handling)>,
     /// The queues of the matching bindings that are suspended.
     suspended: Vec<u32>,
-    /// The least policy of the paths to `amq.topic` whose last step may also publish to the topic.
-    crossing: Option<WhenFull>,
+    /// How many of `pending` and `queues` the bindings of dormant owners have added. An alternate exchange applies despite them.
+    dormant_steps: usize,
+    /// The least handling of the paths to `amq.topic` whose last step may also publish to the topic.
+    crossing: Option<Handling>,
     work: WorkBudget,
     /// Set if the bindings are examined one by one, so that the costly ones of one user do not stop those of the others.
     shares: Option<Shares>,
@@ -124,20 +130,19 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// Visits each exchange at most once for each policy, so that a cycle of bindings ends.
+    /// Visits each exchange at most once for each handling, so that a cycle of bindings ends.
     fn start_at(&mut self, first: Exchange<'a>) {
         let mut visited = FxHashSet::default();
-        self.visit(first, WhenFull::Reject, self.message.entry == Entry::FromTopic);
+        self.visit(first, Handling::Wait, self.message.entry == Entry::FromTopic);
         while let Some((next, path)) = self.pending.pop().filter(|_| !self.work.is_spent()) {
-            if next.id != first.id && !visited.contains(&(next.id, WhenFull::Reject)) && visited.insert((next.id, path))
-            {
+            if next.id != first.id && !visited.contains(&(next.id, Handling::Wait)) && visited.insert((next.id, path)) {
                 self.visit(next, path, false);
             }
         }
     }
 
-    fn visit(&mut self, exchange: Exchange<'a>, path: WhenFull, is_from_topic: bool) {
-        let before = self.queues.len() + self.pending.len();
+    fn visit(&mut self, exchange: Exchange<'a>, path: Handling, is_from_topic: bool) {
+        let before = self.steps_taken();
         match (self.catalog.exchanges.keys(exchange.id), exchange.kind) {
             (None, _) => {}
             (Some(_), kind @ ExchangeKind::Headers)
@@ -167,7 +172,7 @@ impl<'a> Search<'a> {
                 }
             }
         }
-        if self.queues.len() + self.pending.len() == before {
+        if self.steps_taken() == before {
             match exchange.stored.filter(|it| it.declaration.alternate.is_some()) {
                 Some(stored) => self.follow_alternate(stored, path),
                 // A topic's subscribers are no bindings, so its messages would all count as unmatched.
@@ -177,29 +182,37 @@ impl<'a> Search<'a> {
         }
     }
 
+    /// Grows with each step that a binding of an active owner takes.
+    fn steps_taken(&self) -> usize {
+        (self.queues.len() + self.pending.len()).wrapping_sub(self.dormant_steps)
+    }
+
     /// Follows the alternate exchange that a policy sets. It needs no user's permissions, and therefore does not cross to a topic.
-    fn follow_policy(&mut self, exchange: &str, path: WhenFull) {
+    fn follow_policy(&mut self, exchange: &str, path: Handling) {
         let Some(policies) = self.catalog.policies(self.message.namespace).filter(|it| it.has_alternates()) else {
             return;
         };
         self.work.spend(policies.steps(exchange, PolicySubject::Exchange) / MATCHING_STEPS_PER_UNIT);
         if let Some(alternate) = policies.find(exchange, PolicySubject::Exchange).and_then(|it| it.alternate_exchange())
         {
-            self.trace_alternate(exchange, alternate, true);
+            self.trace_alternate((exchange, path), alternate, true);
             self.pass_on(alternate, path, false);
         }
     }
 
-    fn follow_alternate(&mut self, stored: &'a StoredExchange, path: WhenFull) {
+    fn follow_alternate(&mut self, stored: &'a StoredExchange, path: Handling) {
         let catalog = self.catalog;
         let Some(alternate) = &stored.declaration.alternate else { return };
         let isolates = catalog.rules().isolates_targets();
-        self.trace_alternate(&stored.name, alternate, false);
-        for grants in Owners::of_alternate(stored).grants(catalog) {
+        self.trace_alternate((&stored.name, path), alternate, false);
+        let owners = Owners::of_alternate(stored);
+        let current = owners.grants(catalog).map(|grants| (grants, false));
+        for (grants, is_dormant) in current.chain(owners.dormant_grants(catalog).map(|grants| (grants, true))) {
             self.work.spend(1 + grants.check_units(alternate) / 8);
             let manages = || !isolates || grants.allows(Action::Manage, Kind::Exchange, &stored.name);
-            let Some(step) = policy(may_use_alternate(&grants, stored), manages, path) else { continue };
-            self.trace_alternate(&stored.name, alternate, true);
+            let is_permitted = may_use_alternate(&grants, stored);
+            let Some(step) = handling(catalog, (is_permitted, is_dormant), manages, path) else { continue };
+            self.trace_alternate((&stored.name, step), alternate, true);
             if alternate.is_empty() {
                 self.visit_default(Some(&grants), step);
                 continue;
@@ -212,8 +225,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn trace_alternate(&mut self, of: &str, alternate: &str, is_permitted: bool) {
-        if !self.message.is_traced {
+    fn trace_alternate(&mut self, (of, path): (&str, Handling), alternate: &str, is_permitted: bool) {
+        if !self.message.is_traced || path == Handling::Hold {
             return;
         }
         let exists = alternate.is_empty() || self.catalog.exchanges.find(self.message.namespace, alternate).is_some();
@@ -230,7 +243,7 @@ impl<'a> Search<'a> {
     }
 
     /// Adds the queues that the keys name, as far as the `owner` of the route may send to them.
-    fn visit_default(&mut self, owner: Option<&Grants>, path: WhenFull) {
+    fn visit_default(&mut self, owner: Option<&Grants>, path: Handling) {
         // The gate has checked the keys of a message that is published to the default exchange.
         let is_checked = owner.is_none() && self.message.entry != Entry::DeadLettered;
         let checks_copies = !is_checked && self.catalog.rules().checks_route_authors();
@@ -261,7 +274,7 @@ impl<'a> Search<'a> {
         &mut self,
         bindings: impl Iterator<Item = &'i Id>,
         kind: ExchangeKind,
-        path: WhenFull,
+        path: Handling,
         is_from_topic: bool,
     ) {
         let catalog = self.catalog;
@@ -276,28 +289,37 @@ impl<'a> Search<'a> {
             if self.matches(stored, kind) && !catalog.exchanges.is_orphan(stored) {
                 self.take(stored, path, is_from_topic);
             }
+            let is_of_others = self.shares.is_some() && !self.may_hold_up(stored);
             if let Some(shares) = &mut self.shares {
-                *shares.spent.entry(stored.owner).or_default() += self.work.spent() - before;
+                let spent = self.work.spent() - before;
+                *shares.spent.entry(stored.owner).or_default() += spent;
+                shares.spent_by_others += if is_of_others { spent } else { 0 };
             }
         }
     }
 
-    /// Whether the owner of a binding has used up its share. A publisher who can be rejected is, rather than have a binding miss
-    /// the message if that may make it wait.
+    /// Whether the owner of a binding may make publishers wait at its exchange.
+    fn may_hold_up(&mut self, stored: &StoredBinding) -> bool {
+        let grants = self.grants.entry(stored.owner).or_insert_with(|| self.catalog.route_grants(stored.owner));
+        let manages = |grants: &Grants| grants.allows(Action::Manage, Kind::Exchange, &stored.binding.source);
+        !stored.may_skip || grants.as_ref().is_some_and(|(grants, is_dormant)| !is_dormant && manages(grants))
+    }
+
+    /// Whether the owner of a binding has used up its share. A binding that may make a publisher wait has none: the message is
+    /// rejected or waits, rather than have that binding miss it.
     #[inline]
     fn passes_over(&mut self, stored: &StoredBinding) -> bool {
-        let Some(shares) = &mut self.shares else { return false };
+        let Some(shares) = &self.shares else { return false };
+        let refuses = self.catalog.rules().keeps_routed_copies();
         let spent = shares.spent.get(&stored.owner).copied().unwrap_or(0);
-        if spent < SHARE_UNITS {
+        if spent < SHARE_UNITS && !(refuses && shares.spent_by_others >= HALF_UNITS) {
             return false;
         }
-        let grants = self.grants.entry(stored.owner).or_insert_with(|| self.catalog.standing_grants(stored.owner));
-        let manages =
-            grants.as_ref().is_some_and(|it| it.allows(Action::Manage, Kind::Exchange, &stored.binding.source));
         let is_published = matches!(self.message.entry, Entry::Published { .. });
-        if (manages || !stored.may_skip) && (is_published || spent < MANAGER_SHARE_UNITS) {
+        if self.may_hold_up(stored) && (refuses || is_published || spent < HALF_UNITS) {
             return false;
         }
+        let shares = self.shares.get_or_insert_default();
         shares.passed += 1;
         self.work.spend(shares.passed.is_multiple_of(PASSED_PER_UNIT).into());
         true
@@ -321,42 +343,50 @@ impl<'a> Search<'a> {
 
     /// Follows a binding that matches.
     #[inline]
-    fn take(&mut self, stored: &StoredBinding, path: WhenFull, is_from_topic: bool) {
+    fn take(&mut self, stored: &StoredBinding, path: Handling, is_from_topic: bool) {
         let catalog = self.catalog;
         let queue = || catalog.owner_of(LogId(stored.target.0)).filter(|key| !catalog.is_abandoned(*key));
         let step = self.step(stored, path, is_from_topic);
-        if self.message.is_traced && (matches!(stored.binding.target, BindingTarget::Exchange(_)) || queue().is_some())
-        {
+        let has_target = || matches!(stored.binding.target, BindingTarget::Exchange(_)) || queue().is_some();
+        if self.message.is_traced && path != Handling::Hold && has_target() {
             self.trace.push(Traced::Binding { binding: stored.binding.clone(), status: step.status() });
         }
         match (step, &stored.binding.target) {
-            (Step::Taken { policy, .. }, BindingTarget::Queue(_)) => {
-                self.queues.extend(queue().map(|key| (key, policy)))
+            (Step::Taken { handling, .. }, BindingTarget::Queue(_)) => {
+                self.queues.extend(queue().map(|key| (key, handling)))
             }
-            (Step::Taken { policy, crosses }, BindingTarget::Exchange(name)) => self.pass_on(name, policy, crosses),
-            (Step::Suspended, BindingTarget::Queue(_)) => self.suspended.extend(queue()),
+            (Step::Taken { handling, crosses }, BindingTarget::Exchange(name)) => self.pass_on(name, handling, crosses),
+            (Step::Held, target) => {
+                let before = self.steps_taken();
+                match target {
+                    BindingTarget::Queue(_) => self.queues.extend(queue().map(|key| (key, Handling::Hold))),
+                    BindingTarget::Exchange(name) => self.pass_on(name, Handling::Hold, false),
+                }
+                self.dormant_steps += self.steps_taken().wrapping_sub(before);
+            }
+            (Step::Suspended, BindingTarget::Queue(_)) if path != Handling::Hold => self.suspended.extend(queue()),
             (Step::Suspended | Step::Unreadable, _) => {}
         }
     }
 
     /// What a matching binding does with the message, by its owner's permissions.
-    fn step(&mut self, stored: &StoredBinding, path: WhenFull, is_from_topic: bool) -> Step {
+    fn step(&mut self, stored: &StoredBinding, path: Handling, is_from_topic: bool) -> Step {
         let catalog = self.catalog;
         let binding = &*stored.binding;
         let topic = self.message.keys.first().copied().unwrap_or_default();
-        let stated = binding.when_full().ok().flatten();
-        // The publishers of a topic wait only for a binding that asks for it, as for a subscription.
+        let stated = binding.when_full().ok().flatten().map(Handling::stated);
         let is_from_0_3 = !stored.may_skip && !is_from_topic;
         let wanted = match is_from_topic {
-            true => stated.unwrap_or(WhenFull::Skip),
-            false => stated.filter(|_| stored.may_skip).unwrap_or(WhenFull::Reject).max(path),
+            true if !catalog.rules().keeps_routed_copies() => stated.unwrap_or(Handling::Skip),
+            true => stated.unwrap_or(Handling::Wait),
+            false => stated.filter(|_| stored.may_skip).unwrap_or(Handling::Wait).max(path),
         };
         let can_cross = matches!(&binding.target, BindingTarget::Exchange(name) if self.crosses_at(name));
         if !catalog.is_user(stored.owner) {
-            return Step::Taken { policy: wanted, crosses: can_cross };
+            return Step::Taken { handling: wanted, crosses: can_cross };
         }
-        let grants = self.grants.entry(stored.owner).or_insert_with(|| catalog.standing_grants(stored.owner));
-        let Some(grants) = grants else { return Step::Suspended };
+        let grants = self.grants.entry(stored.owner).or_insert_with(|| catalog.route_grants(stored.owner));
+        let &mut Some((ref grants, is_dormant)) = grants else { return Step::Suspended };
         // These permissions have no wildcards but a trailing one, so they take far less work than those on topics.
         self.work.spend((grants.check_units(&binding.source) + grants.check_units(binding.target.name())) / 16);
         self.work.spend(if is_from_topic || can_cross { grants.check_units(topic) } else { 0 });
@@ -366,10 +396,11 @@ impl<'a> Search<'a> {
                 || (grants.allows(Action::Manage, Kind::Exchange, &binding.source)
                     && (!is_from_topic || on_topic(Action::Manage)))
         };
-        match policy(may_bind(grants, binding), manages, wanted) {
+        match handling(catalog, (may_bind(grants, binding), is_dormant), manages, wanted) {
             None => Step::Suspended,
             Some(_) if is_from_topic && !on_topic(Action::Subscribe) => Step::Unreadable,
-            Some(policy) => Step::Taken { policy, crosses: can_cross && on_topic(Action::Publish) },
+            Some(_) if is_dormant => Step::Held,
+            Some(handling) => Step::Taken { handling, crosses: can_cross && on_topic(Action::Publish) },
         }
     }
 
@@ -382,16 +413,19 @@ impl<'a> Search<'a> {
         self.message.keys.first().is_some_and(|topic| grants.allows(Action::Publish, Kind::Topic, topic))
     }
 
-    fn pass_on(&mut self, exchange: &str, path: WhenFull, crosses: bool) {
+    fn pass_on(&mut self, exchange: &str, path: Handling, crosses: bool) {
         self.pending.extend(self.catalog.exchanges.find(self.message.namespace, exchange).map(|it| (it, path)));
-        self.crossing = self.crossing.into_iter().chain(crosses.then_some(path)).min();
+        // A publish to a topic cannot be held, because its log and its subscribers have no copy to release.
+        self.crossing = self.crossing.into_iter().chain((crosses && path != Handling::Hold).then_some(path)).min();
     }
 }
 
 /// What a matching binding does with a message.
 enum Step {
     /// It passes the message on. With `crosses`, that also publishes it to its topic.
-    Taken { policy: WhenFull, crosses: bool },
+    Taken { handling: Handling, crosses: bool },
+    /// Its owner is dormant, so the copies that it leads to are held.
+    Held,
     /// Its owner could not add it now.
     Suspended,
     /// Its owner may not read the message's topic. Nothing is counted, which would reveal the traffic of that topic.
@@ -402,7 +436,7 @@ impl Step {
     fn status(&self) -> DryRunStatus {
         match self {
             Self::Taken { .. } => DryRunStatus::Followed,
-            Self::Suspended => DryRunStatus::Suspended,
+            Self::Held | Self::Suspended => DryRunStatus::Suspended,
             Self::Unreadable => DryRunStatus::Unreadable,
         }
     }
@@ -410,8 +444,8 @@ impl Step {
 
 /// Routes a message through `exchange`, or returns `None` if that does not exist. The empty name is the default exchange.
 ///
-/// Also returns the policy of the path on which another exchange has passed the message to its topic, if one has.
-pub(super) fn find(catalog: &Catalog, exchange: &str, message: Message<'_>) -> Option<(Found, Option<WhenFull>)> {
+/// Also returns the handling of the path on which another exchange has passed the message to its topic, if one has.
+pub(super) fn find(catalog: &Catalog, exchange: &str, message: Message<'_>) -> Option<(Found, Option<Handling>)> {
     let (found, crossing) = search(catalog, exchange, message, None)?;
     if found.units < ROUTE_UNITS_MAX || !catalog.rules().isolates_targets() {
         return Some((found, crossing));
@@ -425,7 +459,7 @@ fn search(
     exchange: &str,
     message: Message<'_>,
     shares: Option<Shares>,
-) -> Option<(Found, Option<WhenFull>)> {
+) -> Option<(Found, Option<Handling>)> {
     let mut search = Search {
         shares,
         catalog,
@@ -436,12 +470,13 @@ fn search(
         pending: Vec::new(),
         queues: Vec::new(),
         suspended: Vec::new(),
+        dormant_steps: 0,
         crossing: None,
         trace: Vec::new(),
         work: WorkBudget::of(ROUTE_UNITS_MAX),
     };
     match exchange {
-        "" => search.visit_default(None, WhenFull::Reject),
+        "" => search.visit_default(None, Handling::Wait),
         name => search.start_at(catalog.exchanges.find(message.namespace, name)?),
     }
     let Search { queues, mut suspended, work, table, crossing, shares, trace, .. } = search;
@@ -449,7 +484,10 @@ fn search(
         suspended.clear();
     }
     let kind = if message.entry == Entry::DeadLettered { RouteKind::DeadLetter } else { RouteKind::Binding };
-    let reached = queues.into_iter().map(|(key, when_full)| Target::queue(key, kind, Some(when_full)));
+    let waits_at_length = message.entry == Entry::FromTopic && catalog.rules().keeps_routed_copies();
+    let reached = queues
+        .into_iter()
+        .map(|(key, handling)| Target { waits_at_length, ..Target::queue(key, kind, Some(handling)) });
     let mut targets = Vec::from_iter(reached.chain(suspended.into_iter().map(|key| Target::queue(key, kind, None))));
     merge(catalog, &mut targets);
     let is_incomplete = work.is_spent() || targets.len() > FANOUT_MAX;

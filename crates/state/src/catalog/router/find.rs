@@ -2,18 +2,20 @@
 
 use restante_proto::Id;
 use restante_proto::limits::FANOUT_MAX;
-use restante_proto::messaging::sharing::WhenFull;
 use restante_proto::routing::headers::Envelope;
 use restante_proto::routing::{Rerouted, TOPIC_EXCHANGE, can_cross};
 use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{NamespaceId, SendRejection};
 
 use super::bindings::{self, Entry, Message};
+use super::policy::Handling;
 use super::subscriptions;
-use super::targets::Found;
+use super::targets::{Found, Target};
+use crate::catalog::destination::Role;
 use crate::catalog::objects::Catalog;
 use crate::entry::actor::{Acting, Principal};
 use crate::entry::work::WorkBudget;
+use crate::index::held_copies::HeldRoute;
 
 /// A message that is being routed.
 #[derive(Clone, Copy)]
@@ -51,22 +53,36 @@ pub(crate) fn matches_binding(catalog: &Catalog, namespace: NamespaceId, topic: 
 pub(crate) fn for_topic(catalog: &mut Catalog, topic: Option<&str>, routed: Routed<'_>) -> Found {
     let mut found = subscriptions::find(catalog, routed.namespace, topic, routed.sender, routed.is_at_most_once);
     if let Some(topic) = topic {
-        add_bound(catalog, &mut found, topic, routed, false);
+        complete_publish(catalog, &mut found, topic, routed, false);
+    }
+    measured(catalog, found)
+}
+
+fn measured(catalog: &mut Catalog, found: Found) -> Found {
+    if found.has_held() {
+        catalog.measure();
     }
     found
 }
 
-/// Adds the queues that a publish to `topic` reaches through `amq.topic`.
+/// Adds the queues that a publish to `topic` reaches through `amq.topic` to its subscribers.
 #[inline]
-pub(super) fn add_bound(catalog: &Catalog, found: &mut Found, topic: &str, routed: Routed<'_>, is_traced: bool) {
-    let Routed { namespace, sender, head, .. } = routed;
-    if !crosses_to_bindings(catalog, namespace, topic) {
-        return;
-    }
+pub(super) fn complete_publish(catalog: &Catalog, found: &mut Found, topic: &str, routed: Routed<'_>, is_traced: bool) {
+    let Routed { namespace, sender, head, is_at_most_once } = routed;
     let message = Message { namespace, entry: Entry::FromTopic, keys: &[topic], head, sender: Some(sender), is_traced };
-    if let Some((bound, _)) = bindings::find(catalog, TOPIC_EXCHANGE, message) {
+    if crosses_to_bindings(catalog, namespace, topic)
+        && let Some((bound, _)) = bindings::find(catalog, TOPIC_EXCHANGE, message)
+    {
         found.reads_headers = bound.reads_headers;
         add_crossed(catalog, found, bound);
+    }
+    // A publisher at QoS 0 never sends again, so a rejection would lose the message for every subscriber.
+    if is_at_most_once && catalog.rules().keeps_routed_copies() {
+        let is_waiting_queue =
+            |it: &&mut Target| it.holds_up_publishers() && catalog.destinations.get(it.key).role == Role::Queue;
+        for policy in found.targets.iter_mut().filter(is_waiting_queue).filter_map(|it| it.policy.as_mut()) {
+            policy.handling = Handling::Keep;
+        }
     }
 }
 
@@ -83,14 +99,14 @@ pub(crate) fn for_exchange(
             subscriptions::find(catalog, routed.namespace, Some(topic), routed.sender, routed.is_at_most_once);
         add_subscribed(catalog, &mut found, subscribed, path);
     }
-    Ok(found)
+    Ok(measured(catalog, found))
 }
 
 /// How a publish to an exchange reaches the topic that its routing key names.
 pub(super) struct Crossing<'a> {
     pub topic: &'a str,
-    /// The policy of the path to `amq.topic`.
-    pub path: WhenFull,
+    /// The handling of the path to `amq.topic`.
+    pub path: Handling,
 }
 
 /// The queues that a publish by `acting` reaches through the bindings of an exchange, and whether it crosses to its topic.
@@ -112,7 +128,7 @@ pub(super) fn through_bindings<'a>(
     let message = Message { namespace, entry, keys: &keys, head, sender: Some(sender), is_traced };
     let (mut found, mut crossing) = bindings::find(catalog, exchange, message).ok_or(SendRejection::NoSuchExchange)?;
     if may_cross && (exchange == TOPIC_EXCHANGE || crossing.is_some()) {
-        let path = crossing.filter(|_| exchange != TOPIC_EXCHANGE).unwrap_or(WhenFull::Reject);
+        let path = crossing.filter(|_| exchange != TOPIC_EXCHANGE).unwrap_or(Handling::Wait);
         let grants = catalog.access.grants_of_actor(&acting.actor);
         found.units += grants.check_units(topic);
         crossing = grants.allows(Action::Publish, Kind::Topic, topic).then_some(path);
@@ -121,21 +137,26 @@ pub(super) fn through_bindings<'a>(
     Ok((found, crossing))
 }
 
-/// Adds the subscribers and the logs of the topic to which a message has crossed on a path with this policy.
-pub(super) fn add_subscribed(catalog: &Catalog, found: &mut Found, mut subscribed: Found, path: WhenFull) {
+/// Adds the subscribers and the logs of the topic to which a message has crossed on a path with this handling.
+pub(super) fn add_subscribed(catalog: &Catalog, found: &mut Found, mut subscribed: Found, path: Handling) {
     for policy in subscribed.targets.iter_mut().filter_map(|target| target.policy.as_mut()) {
-        policy.when_full = policy.when_full.max(path);
+        policy.handling = policy.handling.max(path);
     }
     found.has_crossed = true;
     found.logs = std::mem::take(&mut subscribed.logs);
     add_crossed(catalog, found, subscribed);
 }
 
-/// Adds the targets from the other side of the crossing. What exceeds the limits on fan-out is omitted, because the routes there must
-/// not get a publish rejected that would pass without them.
+/// Adds the targets from the other side of the crossing. Of those that may not make a publisher wait, what exceeds the limits on
+/// fan-out is omitted, because they must not get a publish rejected that would pass without them.
 fn add_crossed(catalog: &Catalog, found: &mut Found, mut crossed: Found) {
     let matched = crossed.targets.len();
-    crossed.targets.truncate(FANOUT_MAX.saturating_sub(found.targets.len()));
+    let refuses = catalog.rules().keeps_routed_copies();
+    let must_arrive = |target: &Target| refuses && target.holds_up_publishers();
+    let taken = found.targets.len() + crossed.targets.iter().filter(|it| must_arrive(it)).count();
+    let mut room = FANOUT_MAX.saturating_sub(taken);
+    crossed.targets.retain(|it| must_arrive(it) || room.checked_sub(1).map(|left| room = left).is_some());
+    found.is_incomplete |= refuses && (crossed.is_incomplete || (taken > FANOUT_MAX && !crossed.targets.is_empty()));
     found.omitted += (matched - crossed.targets.len()).max(crossed.is_incomplete.into()) + crossed.omitted;
     found.units += crossed.units;
     found.trace.append(&mut crossed.trace);
@@ -177,4 +198,42 @@ pub(crate) fn for_dead_letter(
         return find(&keys[..1]).map(|first| Found { units: first.units + found.units, omitted: 1, ..first });
     }
     Some(found)
+}
+
+/// What the routes to the destination at `key` now do with a copy that is held for it, or `None` if none may deliver it. Also returns
+/// the work that this took. `head` is needed only for a queue.
+pub(crate) fn for_held(
+    catalog: &Catalog,
+    key: u32,
+    (route, topic): (&HeldRoute, Option<&str>),
+    (sender, head): (Option<Principal>, &[u8]),
+) -> (Option<Handling>, u64) {
+    let destination = catalog.destinations.get(key);
+    let namespace = destination.namespace;
+    let search = |exchange, entry, keys: &[&str], sender| {
+        let message = Message { namespace, entry, keys, head, sender, is_traced: false };
+        bindings::find(catalog, exchange, message).map(|(found, _)| found)
+    };
+    let bound = match route {
+        HeldRoute::Released => return (Some(Handling::Skip), 0),
+        _ if destination.role != Role::Queue => None,
+        HeldRoute::Topic => topic
+            .filter(|topic| crosses_to_bindings(catalog, namespace, topic))
+            .and_then(|topic| search(TOPIC_EXCHANGE, Entry::FromTopic, &[topic], None)),
+        HeldRoute::Exchange { name, sender } => {
+            let keys = Vec::from_iter(Envelope::of(head).keys());
+            search(name, Entry::Published { may_cross: false }, &keys, Some(*sender))
+        }
+        HeldRoute::DeadLetter(annotation) => {
+            let rerouted = annotation.history.as_ref().and_then(|history| history.rerouted.as_deref());
+            rerouted.and_then(|rerouted| for_dead_letter(catalog, namespace, rerouted, (sender, head)))
+        }
+    };
+    let bound = bound.unwrap_or_default();
+    let topic = topic.filter(|_| !matches!(route, HeldRoute::DeadLetter(_)));
+    let (subscribed, units) = topic.map_or((None, 0), |topic| subscriptions::handling_at(catalog, key, topic));
+    let found = bound.targets.iter().find(|target| target.key == key).and_then(|target| target.handling());
+    // A search that was cut short may have missed the route, so the copy stays.
+    let unknown = (bound.is_incomplete || bound.omitted > 0).then_some(Handling::Hold);
+    ([subscribed, found, unknown].into_iter().flatten().min(), units + bound.units)
 }

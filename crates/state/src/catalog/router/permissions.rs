@@ -1,23 +1,33 @@
 //! What a route may do. It acts with the current permissions of its owners, and any one of them suffices.
 //!
-//! A route delivers if an owner could create it now. It may make publishers wait only if that owner may also manage its source.
+//! A route delivers if an owner could create it now. It may make publishers wait only if that owner may also manage its source. It holds
+//! its copies if only a [dormant](Catalog::is_dormant) owner could create it.
 
 use restante_proto::Name;
-use restante_proto::messaging::sharing::WhenFull;
 use restante_proto::routing::Binding;
 use restante_proto::security::auth::Actor;
 use restante_proto::security::permission::{Action, Grants, Kind};
 
+use super::policy::Handling;
 use crate::catalog::amqp::exchanges::{StoredBinding, StoredExchange};
 use crate::catalog::destination::{Destination, Role};
 use crate::catalog::objects::Catalog;
 use crate::catalog::security::co_owners::CoOwners;
 use crate::entry::actor::Principal;
 
-/// The policy of a route that asks for `wanted`, or `None` if it is suspended.
+/// What a route that asks for `wanted` does for one owner, or `None` if that owner lacks the permission for it.
 #[inline]
-pub(super) fn policy(delivers: bool, manages_source: impl FnOnce() -> bool, wanted: WhenFull) -> Option<WhenFull> {
-    delivers.then(|| if wanted == WhenFull::Reject && manages_source() { WhenFull::Reject } else { WhenFull::Skip })
+pub(super) fn handling(
+    catalog: &Catalog,
+    (delivers, is_dormant): (bool, bool),
+    manages_source: impl FnOnce() -> bool,
+    wanted: Handling,
+) -> Option<Handling> {
+    delivers.then(|| match wanted {
+        _ if is_dormant => Handling::Hold,
+        Handling::Wait if !manages_source() => Handling::without_waiting(catalog.rules()),
+        wanted => wanted,
+    })
 }
 
 /// The owners of a shared object.
@@ -67,6 +77,13 @@ impl<'a> Owners<'a> {
     /// The permissions of [`Self::actors`].
     pub fn grants(self, catalog: &'a Catalog) -> impl Iterator<Item = Grants> {
         self.actors(catalog).map(|actor| catalog.access.grants_of_actor(actor))
+    }
+
+    /// The permissions that its [dormant](Catalog::is_dormant) owners would have if they returned.
+    pub(super) fn dormant_grants(self, catalog: &'a Catalog) -> impl Iterator<Item = Grants> {
+        let first = catalog.accounts.get(self.first).map(|account| &account.record.actor);
+        let dormant = first.into_iter().chain(self.others).filter(|actor| catalog.is_dormant(actor));
+        dormant.map(|actor| catalog.access.grants_if_enabled(actor))
     }
 }
 

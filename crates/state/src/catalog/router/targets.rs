@@ -4,17 +4,16 @@ use std::sync::Arc;
 
 use restante_proto::Name;
 use restante_proto::limits::usage::{LimitScope, ShareExceeded};
-use restante_proto::messaging::sharing::WhenFull;
 use restante_proto::routing::Binding;
 use restante_proto::routing::RouteKind;
 use restante_proto::routing::dry_run::DryRunStatus;
 use restante_proto::routing::headers;
 use rustc_hash::FxHashSet;
 
+use super::policy::{Handling, Policy};
 use crate::catalog::accounting::shares::Budget;
 use crate::catalog::amqp::lengths::Admission;
 use crate::catalog::destination::counted_bytes;
-use crate::catalog::messaging::topics::Policy;
 use crate::catalog::objects::Catalog;
 use crate::entry::actor::Principal;
 use crate::index::log::LogId;
@@ -32,8 +31,10 @@ pub(crate) struct Target {
     pub key: u32,
     /// The kind of the route whose policy applies.
     pub kind: RouteKind,
-    /// `None` if all routes to it are suspended.
+    /// `None` if no owner of a route to it has the permission.
     pub policy: Option<Policy>,
+    /// Whether the length limit of a bound queue counts like its quota, because a topic's publisher cannot be sent a nack.
+    pub waits_at_length: bool,
 }
 
 /// How much one message counts against the size limits of an inbox or a queue that it is routed to.
@@ -77,45 +78,56 @@ pub(crate) enum Verdict {
     Suspended,
     /// The target is full, and the message must wait for it.
     Wait,
+    /// The copy is stored, but enters the target only when an owner of its route returns.
+    Hold,
 }
 
 impl Target {
     /// The target of a binding or of a dead-letter route.
-    pub fn queue(key: u32, kind: RouteKind, when_full: Option<WhenFull>) -> Self {
-        Self { key, kind, policy: when_full.map(|when_full| Policy { is_offline: false, when_full }) }
+    pub fn queue(key: u32, kind: RouteKind, handling: Option<Handling>) -> Self {
+        Self { key, kind, policy: handling.map(Policy::from), waits_at_length: false }
     }
 
     /// Whether publishers wait while it is full.
     pub fn holds_up_publishers(self) -> bool {
-        self.policy.is_some_and(|policy| policy.when_full == WhenFull::Reject)
+        self.handling() == Some(Handling::Wait)
     }
 
-    /// Decides on its copy. If it is an offline session, the accounts must be measured.
+    pub fn handling(self) -> Option<Handling> {
+        self.policy.map(|policy| policy.handling)
+    }
+
+    /// Decides on its copy. If the quotas of offline sessions apply, the accounts must be measured.
     #[inline]
     pub fn verdict(self, catalog: &Catalog, load: Load) -> Verdict {
-        let Self { key, kind, policy } = self;
-        let Some(Policy { is_offline, when_full }) = policy else { return Verdict::Suspended };
+        let Self { key, kind, policy, waits_at_length } = self;
+        let Some(Policy { is_offline, handling }) = policy else { return Verdict::Suspended };
+        let exceeds_quota = is_offline && !catalog.fits_offline(key, counted_bytes(1, load.bytes), 0);
+        let (slots, bytes) = (load.extra.0, load.bytes + load.extra.1);
+        let is_at_quota = || {
+            !load.replaces
+                && catalog.is_at_quota(key, bytes, slots)
+                && !(handling == Handling::Keep && catalog.keeps_beyond_limits(key, bytes, slots))
+        };
         let admission = match kind {
+            _ if handling == Handling::Hold => return if exceeds_quota { Verdict::Skip } else { Verdict::Hold },
             RouteKind::Subscription => {
-                let exceeds_quota = is_offline && !catalog.fits_offline(key, counted_bytes(1, load.bytes), 0);
-                if exceeds_quota || load.overfills(catalog, key) { Admission::Full } else { Admission::Accept }
+                let is_too_long = || !load.replaces && catalog.refuses_by_length(key, (1 + slots, bytes));
+                if exceeds_quota || is_at_quota() || is_too_long() { Admission::Full } else { Admission::Accept }
             }
-            RouteKind::Binding => {
-                let is_full = !load.replaces && catalog.is_at_quota(key, load.bytes + load.extra.1, load.extra.0);
-                catalog.admission_by_length(key, load.payload_bytes, is_full)
-            }
+            RouteKind::Binding => catalog.admission_by_length(key, load.payload_bytes, is_at_quota()),
             RouteKind::DeadLetter => {
                 let is_full = catalog.is_full_for_letter(key, load.bytes, load.returns);
                 catalog.admission_by_length(key, load.payload_bytes, is_full)
             }
         };
-        match (admission, when_full) {
+        match (admission, handling) {
             (Admission::Accept, _) => Verdict::Deliver,
             (Admission::DeadLetter, _) => Verdict::DeadLetter,
             // A length limit asks for a nack, as in RabbitMQ. A dead letter has no publisher who could get one.
-            (Admission::Refuse, _) if kind != RouteKind::DeadLetter => Verdict::Skip,
-            (Admission::Refuse | Admission::Full, WhenFull::Skip) => Verdict::Skip,
-            (Admission::Refuse | Admission::Full, WhenFull::Reject) => Verdict::Wait,
+            (Admission::Refuse, _) if kind != RouteKind::DeadLetter && !waits_at_length => Verdict::Skip,
+            (Admission::Refuse | Admission::Full, Handling::Wait) => Verdict::Wait,
+            (Admission::Refuse | Admission::Full, _) => Verdict::Skip,
         }
     }
 }
@@ -147,6 +159,11 @@ impl Found {
     /// Whether no log and no route that is in effect has matched.
     pub fn is_unroutable(&self) -> bool {
         self.logs.is_empty() && self.targets.iter().all(|target| target.policy.is_none())
+    }
+
+    /// Whether a route holds its copy, so that the accounts must be measured before the targets are judged.
+    pub fn has_held(&self) -> bool {
+        self.targets.iter().any(|target| target.handling() == Some(Handling::Hold))
     }
 
     /// Decides on all copies. `load` is given the key of each target. Returns `None` if the message must wait.
@@ -192,8 +209,10 @@ pub(crate) struct Route {
     pub recipients: Vec<u32>,
     /// The subscribers among them that would reject a publish instead of skipping it.
     pub rejecting: FxHashSet<u32>,
-    /// The offline sessions among the recipients.
+    /// The recipients to which the quotas of offline sessions apply.
     pub offline: Vec<u32>,
+    /// The recipients whose copies are held.
+    pub held: FxHashSet<u32>,
     /// The recipients that pass their copy on to their dead-letter exchange at once.
     pub dead_lettering: Vec<u32>,
     /// Those that get none because they are full, or their routes are suspended.
@@ -208,12 +227,20 @@ pub(crate) struct Route {
     pub logs: Vec<u32>,
     /// See [`Found::reads_headers`].
     pub reads_headers: bool,
+    /// Whether the router has found the recipients. The copies then follow those that are being released, and report gaps.
+    pub is_routed: bool,
 }
 
 impl Route {
     /// A route without recipients so far.
     pub fn to_logs_of(found: &Found) -> Self {
-        Self { logs: found.logs.clone(), omitted: found.omitted, reads_headers: found.reads_headers, ..Self::default() }
+        Self {
+            logs: found.logs.clone(),
+            omitted: found.omitted,
+            reads_headers: found.reads_headers,
+            is_routed: true,
+            ..Self::default()
+        }
     }
 
     /// Adds a target. [`Verdict::Wait`] makes it exceed its limits, for a message that can no longer be rejected.
@@ -228,6 +255,7 @@ impl Route {
         }
         self.recipients.push(key);
         self.offline.extend(is_offline.then_some(key));
+        self.held.extend((verdict == Verdict::Hold).then_some(key));
         self.rejecting.extend(target.holds_up_publishers().then_some(key));
         self.dead_lettering.extend((verdict == Verdict::DeadLetter).then_some(key));
     }
@@ -235,7 +263,14 @@ impl Route {
     /// Skips a destination that has been taken out of the recipients.
     pub fn skip(&mut self, key: u32) {
         self.dead_lettering.retain(|other| *other != key);
+        self.excused += usize::from(self.held.remove(&key));
         self.skipped.push(key);
+    }
+
+    /// The recipients whose copies are not held, and so count against their limits.
+    #[inline]
+    pub fn entered(&self) -> impl Iterator<Item = &u32> + Clone {
+        self.recipients.iter().filter(|key| self.held.is_empty() || !self.held.contains(key))
     }
 
     /// Claims `cost` bytes of storage for each copy, in a command of `caller`. With `may_skip`, a recipient whose owner has used its

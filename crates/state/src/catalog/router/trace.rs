@@ -6,7 +6,7 @@ use restante_proto::routing::dry_run::DryRunStatus;
 use restante_proto::routing::{Arguments, ExchangeKind};
 
 use super::bindings::{has_header, matches_headers, matches_pattern};
-use super::find::{Crossing, Routed, add_bound, add_subscribed, through_bindings};
+use super::find::{Crossing, Routed, add_subscribed, complete_publish, through_bindings};
 use super::subscriptions;
 use super::targets::Found;
 use crate::catalog::amqp::exchanges::StoredBinding;
@@ -17,7 +17,7 @@ use crate::entry::work::WorkBudget;
 /// Like [`super::for_topic`].
 pub(crate) fn for_topic(catalog: &Catalog, topic: &str, routed: Routed<'_>) -> Found {
     let mut found = subscriptions::trace(catalog, routed.namespace, topic, routed.sender, routed.is_at_most_once);
-    add_bound(catalog, &mut found, topic, routed, true);
+    complete_publish(catalog, &mut found, topic, routed, true);
     found
 }
 

@@ -142,7 +142,7 @@ impl Catalog {
                 namespace.user_mut(&user)?.password = Some((hash, context.id.0));
                 AccessKey::User(id, user)
             }
-            AccessChange::DeleteUser { user } => {
+            AccessChange::DeleteUser { user, .. } => {
                 namespace.users.remove(&user).ok_or_else(|| not_found(AccessKind::User, &user))?;
                 namespace.record.deleted_users.record_deletion(&user, now);
                 self.changes.touch(DirtyKey::Access(AccessKey::Namespace(id)));

@@ -18,8 +18,13 @@ fn check_expiry(expires_at: Option<Timestamp>, now: Timestamp) -> Result<(), Aut
 impl Namespace {
     /// The roles of a user of this namespace. Empty if it is disabled or does not exist.
     pub(crate) fn roles_of<'a>(&'a self, subject: &'a Subject) -> &'a [Name] {
+        self.roles_if(subject, false)
+    }
+
+    /// Like [`Self::roles_of`]. With `counts_as_enabled`, a disabled user has its roles too.
+    fn roles_if<'a>(&'a self, subject: &'a Subject, counts_as_enabled: bool) -> &'a [Name] {
         match (self.users.get(&subject.name), &subject.kind) {
-            (Some(User { disabled: true, .. }), _) => &[],
+            (Some(User { disabled: true, .. }), _) if !counts_as_enabled => &[],
             (_, UserKind::External(claims)) => &claims.roles,
             (Some(user), UserKind::Stored(id)) if user.id == *id => &user.roles,
             (_, UserKind::Stored(_)) => &[],
@@ -141,15 +146,24 @@ impl Access {
     }
 
     pub(crate) fn grants_of(&self, subject: &Arc<Subject>, namespace: NamespaceId) -> Grants {
-        Grants::new(namespace, subject.clone(), self.permissions_of(subject))
+        Grants::new(namespace, subject.clone(), self.permissions_of(subject, false))
+    }
+
+    /// The permissions that `actor` would have if it were enabled. They decide only which copies are held for it.
+    pub(in crate::catalog) fn grants_if_enabled(&self, Actor { namespace, subject }: &Actor) -> Grants {
+        let of = |subject: &Arc<Subject>| Grants::new(*namespace, subject.clone(), self.permissions_of(subject, true));
+        subject.as_ref().map_or_else(|| Grants::unrestricted(*namespace), of)
     }
 
     pub(in crate::catalog) fn permissions_of<'a>(
         &'a self,
         subject: &'a Subject,
+        counts_as_enabled: bool,
     ) -> impl Iterator<Item = &'a Permission> {
         let home = self.namespaces.get(&subject.namespace).into_iter();
-        let roles = home.flat_map(move |home| home.roles_of(subject).iter().filter_map(move |role| home.role(role)));
+        let roles = home.flat_map(move |home| {
+            home.roles_if(subject, counts_as_enabled).iter().filter_map(move |role| home.role(role))
+        });
         // `${user}` would give a user of an identity provider the objects of the stored user with the same name.
         let is_name_taken = subject.is_external() && self.user(subject.namespace, &subject.name).is_some();
         roles.flatten().filter(move |it| !(is_name_taken && it.grants_by_user_name()))

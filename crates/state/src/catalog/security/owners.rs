@@ -28,15 +28,32 @@ impl Catalog {
     }
 
     pub(in crate::catalog) fn standing_actor(&self, owner: Principal) -> Option<&Actor> {
-        let record = &self.accounts.get(owner)?.record;
-        let is_valid = record.claims().is_none_or(|claims| self.utc < claims.expires_at);
-        is_valid.then_some(&record.actor)
+        Some(&self.accounts.get(owner)?.record.actor).filter(|actor| !self.has_expired_login(actor))
+    }
+
+    /// Whether a user is disabled or its JWT has expired. Neither takes a permission away for good, so its routes hold their copies.
+    pub(in crate::catalog) fn is_dormant(&self, actor: &Actor) -> bool {
+        let Some(subject) = actor.subject.as_ref().filter(|_| self.rules().keeps_routed_copies()) else { return false };
+        let is_disabled = || self.access.user(subject.namespace, &subject.name).is_some_and(|user| user.disabled);
+        (self.has_expired_login(actor) || is_disabled()) && !self.access.is_deleted(actor)
+    }
+
+    /// Whether `actor` is a user of an identity provider whose JWT has expired.
+    pub(crate) fn has_expired_login(&self, actor: &Actor) -> bool {
+        actor.subject.as_ref().and_then(|subject| subject.claims()).is_some_and(|claims| claims.expires_at <= self.utc)
+    }
+
+    /// The permissions by which a route of `owner` delivers or holds its copies, and whether it holds them.
+    pub(in crate::catalog) fn route_grants(&self, owner: Principal) -> Option<(Grants, bool)> {
+        match &self.accounts.get(owner)?.record.actor {
+            actor if self.is_dormant(actor) => Some((self.access.grants_if_enabled(actor), true)),
+            _ => Some((self.standing_grants(owner)?, false)),
+        }
     }
 
     /// Whether a user still exists, and its JWT has not expired.
     pub(in crate::catalog) fn is_current(&self, actor: &Actor) -> bool {
-        let claims = actor.subject.as_ref().and_then(|subject| subject.claims());
-        !self.access.is_deleted(actor) && claims.is_none_or(|claims| self.utc < claims.expires_at)
+        !self.access.is_deleted(actor) && !self.has_expired_login(actor)
     }
 
     /// Whether the delayed messages of `sender` are being deleted with its account. They outlive a user, but not their namespace.

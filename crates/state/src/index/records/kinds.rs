@@ -113,6 +113,7 @@ kinds! {
     ParkedLetter = [60], V0_4, id_bytes(24);
     InLine = [61], V0_4, id_bytes(32);
     CancelledRow = [62], V0_4, id_bytes(24);
+    HeldCopy = [63], V0_5, id_bytes(16);
     Contents = [CONTENT_KIND], V0_2, id_bytes(8);
 }
 

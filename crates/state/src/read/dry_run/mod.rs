@@ -176,6 +176,7 @@ fn judge(
             Verdict::Skip => DryRunOutcome::SkippedFull,
             Verdict::Suspended => DryRunOutcome::Suspended,
             _ if skipped.contains(&target.key) => DryRunOutcome::SkippedShare,
+            Verdict::Hold => DryRunOutcome::Suspended,
             Verdict::DeadLetter => DryRunOutcome::DeadLettered,
             Verdict::Deliver => DryRunOutcome::Delivered,
         };
@@ -202,7 +203,9 @@ fn admit(catalog: &Catalog, grants: &Grants, route: &mut Route, bytes: u64) -> R
     let cost = counted_bytes(1, bytes);
     let copies = (route.recipients.len() + route.logs.len()) as u64;
     let mut budget = catalog.measured_budget(grants.namespace(), None);
-    if budget.is_ample_for(cost * copies) || route.recipients.iter().chain(&route.logs).all(displaces) {
+    if budget.is_ample_for(cost * copies)
+        || (route.held.is_empty() && route.recipients.iter().chain(&route.logs).all(displaces))
+    {
         return Ok(());
     }
     budget.check_quota()?;
