@@ -269,7 +269,7 @@ async fn open(
     let requested = match connect.protocol {
         Protocol::V500 => expiry_ms(connect.properties.session_expiry_interval.unwrap_or(0)),
         _ if connect.clean_start => Some(0),
-        _ => Some(settings.mqtt.session_expiry.as_millis() as u64),
+        _ => settings.mqtt.session_expiry.map(|expiry| expiry.as_millis() as u64),
     };
     let client = &session_name(&caller, client, requested == Some(0)).await?;
     caller.enter_session(client);

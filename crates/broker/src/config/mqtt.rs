@@ -5,8 +5,9 @@ use std::time::Duration;
 /// Settings of the MQTT adapter. The main port always serves MQTT.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MqttSettings {
-    /// How long the persistent session of an MQTT 3 client outlives its connection. MQTT 5 clients choose that themselves.
-    pub session_expiry: Duration,
+    /// How long the persistent session of an MQTT 3 client outlives its connection, or `None` if it never expires. MQTT 5 clients
+    /// choose that themselves.
+    pub session_expiry: Option<Duration>,
     /// Topic filters, in the MQTT spelling, that no client may subscribe to. They are compared as text.
     pub denied_filters: Vec<String>,
     /// Maximum number of topic aliases to send to a client that allows them.
@@ -19,7 +20,7 @@ pub struct MqttSettings {
 impl Default for MqttSettings {
     fn default() -> Self {
         Self {
-            session_expiry: Duration::from_secs(7 * 24 * 60 * 60),
+            session_expiry: None,
             denied_filters: Vec::new(),
             topic_aliases: 0,
             max_lease: Duration::from_secs(30 * 60),

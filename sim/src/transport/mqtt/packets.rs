@@ -18,8 +18,8 @@ use crate::history::{
 use crate::plan::Protocol;
 use crate::rng::SeededRng;
 
-/// The default of `--mqtt-session-expiry`, in seconds.
-const MQTT3_EXPIRY_S: u32 = 7 * 24 * 60 * 60;
+/// The default of `--mqtt-session-expiry`, as the Session Expiry Interval that means never.
+const MQTT3_EXPIRY_S: u32 = u32::MAX;
 /// The lowest Maximum Packet Size. It fits every packet but a PUBLISH.
 const PACKET_BYTES_MIN: u32 = 64;
 /// Maximum size of a will's payload. A CONNECT may have 56 KiB.
