@@ -68,7 +68,7 @@ pub use restante_proto::request::query::{
     QueueLimit, Rates, SessionInfo, Stats, Subscription, TopicDetails, TopicLog,
 };
 pub use restante_proto::security::access::{
-    Identity, NamespaceInfo, NamespaceQuota, NamespaceQuotas, RoleInfo, TokenInfo, UserInfo,
+    AlsoDeleted, Identity, NamespaceInfo, NamespaceQuota, NamespaceQuotas, RoleInfo, TokenInfo, UserInfo,
 };
 pub use restante_proto::security::auth::{AuthFailure, Secret, TokenId};
 pub use restante_proto::security::ownership::{ObjectOwner, Ownership, SharedObject};

@@ -322,7 +322,7 @@ pub struct Delivery {
     pub receipt: Option<DeliveryReceipt>,
     /// The message's priority. See [`Message::priority`].
     pub priority: u8,
-    /// Set if the message was nacked, dead-lettered or held by a consumer that died.
+    /// Set if the message was nacked, dead-lettered or held by a consumer that died, or if it [reports a gap](Self::missed).
     pub history: Option<Box<History>>,
     /// The headers.
     pub headers: Headers,
@@ -385,6 +385,12 @@ impl Delivery {
     /// Why the previous attempt failed, if that is known.
     pub fn last_error(&self) -> Option<&str> {
         self.history.as_ref()?.last_error.as_deref()
+    }
+
+    /// Number of publishes that the inbox or queue has missed just before or after this message, because it was past its limit or its
+    /// subscription was suspended. Each missed publish is counted in one message, which repeats the number if it is redelivered.
+    pub fn missed(&self) -> u64 {
+        self.history.as_ref().map_or(0, |history| history.missed)
     }
 
     /// Where the message came from and why, if it is in a dead-letter queue.

@@ -4,8 +4,8 @@ use rand::Rng;
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::request::query::{Answer, Page, Query};
 use restante_proto::security::access::{
-    AccessAnswer, AccessChange, AccessQuery, Identity, ListChange, NamespaceInfo, NamespaceQuota, RoleInfo, TokenInfo,
-    UserInfo,
+    AccessAnswer, AccessChange, AccessQuery, AlsoDeleted, Identity, ListChange, NamespaceInfo, NamespaceQuota,
+    RoleInfo, TokenInfo, UserInfo,
 };
 use restante_proto::security::auth::{Secret, TokenId};
 use restante_proto::security::ownership::Ownership;
@@ -187,12 +187,21 @@ impl Access {
         self.get(AccessQuery::HasPasswordHash { user: Name::new(user)?, hash: hash.into() }, answer!(Check)).await
     }
 
-    /// Deletes a user with its tokens, and closes its connections.
+    /// Deletes a user with its tokens, and closes its connections. The delayed messages that it has sent are still delivered.
     ///
     /// # Errors
-    /// `NotFound`.
+    /// `NotFound`, or `InUse` if it is the last owner of a subscription, a binding or a schedule. Hand those over to another user
+    /// first, or call [`Self::delete_user_with`].
     pub async fn delete_user(&self, user: &str) -> Result<(), Error> {
-        self.change(AccessChange::DeleteUser { user: Name::new(user)?, also: Default::default() }).await
+        self.delete_user_with(user, AlsoDeleted::default()).await
+    }
+
+    /// Like [`Self::delete_user`], and also ends what `also` states.
+    ///
+    /// # Errors
+    /// The same as [`Self::delete_user`]. With [`AlsoDeleted::objects`], being a last owner is no error.
+    pub async fn delete_user_with(&self, user: &str, also: AlsoDeleted) -> Result<(), Error> {
+        self.change(AccessChange::DeleteUser { user: Name::new(user)?, also }).await
     }
 
     /// Describes a user.

@@ -14,6 +14,9 @@ use restante_proto::security::permission::not_for_clients;
 impl Client {
     /// Applies an operation. It is retried across failovers under one request id, so it takes effect at most once.
     ///
+    /// If the server or the cluster's feature level is too old for it, its form [in the previous
+    /// release](Operation::in_previous_release) is applied instead, if it has one.
+    ///
     /// # Errors
     /// [`Error::Rejected`], or a timeout, after which the operation may or may not have been applied.
     /// [`Operation::AssignServer`] is always rejected, because only HTTP clients can be reassigned, and so is
@@ -25,7 +28,13 @@ impl Client {
         {
             return Err(not_for_clients().into());
         }
-        match self.request(|session, now, token| session.operate(now, operation, token)).await? {
+        let previous = operation.in_previous_release();
+        let apply = |operation| self.request(move |session, now, token| session.operate(now, operation, token));
+        let response = match (apply(operation).await, previous) {
+            (Err(error), Some(previous)) if error.needs_upgrade() => apply(previous).await,
+            (response, _) => response,
+        };
+        match response? {
             Response::Operated(outcome) => Ok(outcome),
             other => unexpected(&other),
         }

@@ -212,11 +212,15 @@ impl Queue {
 
     /// Subscribes the queue to a topic or a filter, so that its consumers share the messages that are published there.
     /// Otherwise like [`Client::subscribe_with`].
-    pub async fn subscribe(&self, filter: &str, when_full: WhenFull) -> Result<(), Error> {
+    ///
+    /// With `None`, a subscription that exists keeps its policy. A new one rejects publishes while the queue is full, if one of its
+    /// owners may manage the topic. If none may, the queue keeps the messages beyond its own limits, up to the cluster's.
+    pub async fn subscribe(&self, filter: &str, when_full: impl Into<Option<WhenFull>>) -> Result<(), Error> {
         let queue = self.name()?;
         let filter = parse_filter(filter)?;
+        let subscriber = Address::Queue(queue);
         self.client
-            .operate(Operation::Subscribe { subscriber: Address::Queue(queue), filter, when_full })
+            .operate(Operation::SetSubscription { subscriber, filter, when_full: when_full.into() })
             .await
             .map(drop)
     }

@@ -49,7 +49,7 @@ impl Client {
     }
 
     /// Subscribes the inbox of client `name` to a topic or a filter. Later messages go there even while the client is
-    /// offline, and are skipped if the inbox is full. Idempotent.
+    /// offline, and are skipped if the inbox is full, which [`Delivery::missed`] reports. A subscription that exists keeps its policy.
     ///
     /// A topic is created if it is missing. A filter matches current and future topics: `*` stands for one level, and a
     /// trailing `>` for one or more. A message that matches several subscriptions is delivered once.
@@ -57,18 +57,23 @@ impl Client {
     /// # Errors
     /// [`Error::InvalidFilter`], [`Error::Rejected`] if the name is not registered or a limit is reached, or a timeout.
     pub async fn subscribe(&self, name: &str, filter: &str) -> Result<(), Error> {
-        self.subscribe_with(name, filter, WhenFull::Skip).await
+        self.subscribe_with(name, filter, None).await
     }
 
-    /// Like [`Client::subscribe`], and chooses what a publish does if the subscriber is full. Subscribing again changes
-    /// that choice.
+    /// Like [`Client::subscribe`], and chooses what a publish does if the subscriber is full. Subscribing again with
+    /// a policy changes that choice, and `None` leaves it.
     ///
     /// # Errors
     /// The same as [`Client::subscribe`].
-    pub async fn subscribe_with(&self, name: &str, filter: &str, when_full: WhenFull) -> Result<(), Error> {
+    pub async fn subscribe_with(
+        &self,
+        name: &str,
+        filter: &str,
+        when_full: impl Into<Option<WhenFull>>,
+    ) -> Result<(), Error> {
         let subscriber = Address::Inbox(Name::new(name)?);
         let filter = parse_filter(filter)?;
-        self.operate(Operation::Subscribe { subscriber, filter, when_full }).await.map(drop)
+        self.operate(Operation::SetSubscription { subscriber, filter, when_full: when_full.into() }).await.map(drop)
     }
 
     /// Removes the subscription of client `name` to a topic or a filter, if there is one.

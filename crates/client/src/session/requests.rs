@@ -100,7 +100,9 @@ impl RequestKind {
                 Operation::CreateTopic { .. } => "creating a topic",
                 Operation::DeleteTopic { .. } => "deleting a topic",
                 Operation::SetInbox { .. } => "changing inbox settings",
-                Operation::Subscribe { .. } | Operation::Unsubscribe { .. } => "changing a subscription",
+                Operation::SetSubscription { .. } | Operation::Subscribe { .. } | Operation::Unsubscribe { .. } => {
+                    "changing a subscription"
+                }
                 Operation::ReadClock => "reading the cluster's clock",
                 Operation::Resume => "resuming the cluster",
                 Operation::TakeDigest => "taking the servers' digests",
