@@ -186,6 +186,11 @@ impl Delivery {
     }
 
     #[getter]
+    fn missed(&self) -> u64 {
+        self.message().missed()
+    }
+
+    #[getter]
     fn delivery_count(&self) -> u32 {
         self.message().delivery_count()
     }

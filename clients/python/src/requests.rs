@@ -8,10 +8,10 @@ use pyo3::exceptions::PyLookupError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 use restante_client::{
-    Address, Bookmark, Cursor, Id, InboxPage, InboxQuota, InboxSettings, JobAction, JobCursor, JobFilter, Message,
-    MessageState, MissedPolicy, Name, NamespaceQuota, Overflow, OverlapPolicy, PauseTarget, QueueOptions, QueuePage,
-    QueueProblem, QueueSetting, RateLimit, Recipients, Registration, Retention, RetrySetting, Schedule, ScheduleInfo,
-    Start, StatusDetail, Timing, WhenFull,
+    Address, AlsoDeleted, Bookmark, Cursor, Id, InboxPage, InboxQuota, InboxSettings, JobAction, JobCursor, JobFilter,
+    Message, MessageState, MissedPolicy, Name, NamespaceQuota, Overflow, OverlapPolicy, PauseTarget, QueueOptions,
+    QueuePage, QueueProblem, QueueSetting, RateLimit, Recipients, Registration, Retention, RetrySetting, Schedule,
+    ScheduleInfo, Start, StatusDetail, Timing, WhenFull,
 };
 use restante_proto::job::declaration::{Announcement, ReleaseName};
 use restante_proto::queue::settings::{DECLARATIONS, Kind};
@@ -98,8 +98,8 @@ pub fn start(
             inbox_page(engine, client.peek(&name, after.map(cursor), limit).await?),
         inbox_retained(name: String, after: Option<Arg<Bookmark>>, limit: u32) =>
             inbox_page(engine, client.retained(&name, after.map(cursor), limit).await?),
-        inbox_subscribe(name: String, filter: String, when_full: Arg<WhenFull>) =>
-            client.subscribe_with(&name, &filter, when_full.0).await?,
+        inbox_subscribe(name: String, filter: String, when_full: Option<Arg<WhenFull>>) =>
+            client.subscribe_with(&name, &filter, when_full.map(|it| it.0)).await?,
         inbox_unsubscribe(name: String, filter: String) => client.unsubscribe(&name, &filter).await?,
         inbox_subscriptions(name: String) => Data(client.subscriptions(&name).await?),
 
@@ -121,8 +121,8 @@ pub fn start(
             let redriven = client.queue(&name).redrive(to.as_deref()).await?;
             (redriven.moved, redriven.skipped)
         },
-        queue_subscribe(name: String, filter: String, when_full: Arg<WhenFull>) =>
-            client.queue(&name).subscribe(&filter, when_full.0).await?,
+        queue_subscribe(name: String, filter: String, when_full: Option<Arg<WhenFull>>) =>
+            client.queue(&name).subscribe(&filter, when_full.map(|it| it.0)).await?,
         queue_unsubscribe(name: String, filter: String) => client.queue(&name).unsubscribe(&filter).await?,
         queue_subscriptions(name: String) => Data(client.queue(&name).subscriptions().await?),
         queue_consumers(name: String) => Data(client.queue(&name).consumers().await?),
@@ -237,7 +237,8 @@ pub fn start(
         set_disabled(user: String, disabled: bool) => client.access().set_disabled(&user, disabled).await?,
         set_password(user: String, password: Option<String>) =>
             client.access().set_password(&user, password.as_deref()).await?,
-        delete_user(name: String) => client.access().delete_user(&name).await?,
+        delete_user(name: String, objects: bool, delayed_messages: bool) =>
+            client.access().delete_user_with(&name, AlsoDeleted { objects, delayed_messages }).await?,
         objects(user: String) => Data(Vec::from_iter(client.access().objects(&user).await?.into_iter().map(ShownObject::from))),
         hand_over(from: String, to: String) => client.access().hand_over(&from, &to).await?,
 

@@ -204,6 +204,24 @@ def test_users_and_roles(admin: Client, name: str) -> None:
         access.user(name)
 
 
+def test_subscription_of_a_leaving_user_ends_only_on_request(secure_cluster: Cluster, admin: Client, name: str) -> None:
+    queue = admin.queue(name)
+    queue.create()
+    admin.access.create_user(name, "app")
+    with secure_cluster.connect(token=admin.access.create_token(name).secret) as client:
+        client.queue(name).subscribe(name)
+        client.queue(name).send("later", delay=3600)
+    admin.access.set_disabled(name, True)
+    admin.topic(name).publish("held")
+    stats = queue.info().stats
+    assert (stats.ready, stats.suspended, stats.delayed) == (0, 1, 1)
+
+    with pytest.raises(restante.RejectedError, match="last owner"):
+        admin.access.delete_user(name)
+    admin.access.delete_user(name, objects=True, delayed_messages=True)
+    eventually(lambda: not queue.subscriptions() and queue.info().stats.delayed == 0)
+
+
 def test_namespaces_are_separate(secure_cluster: Cluster, admin: Client, name: str) -> None:
     admin.access.create_namespace(name, storage_bytes=1 << 20, connections=10)
     admin.access.set_quotas(name, connections=None, messages_per_second=100)

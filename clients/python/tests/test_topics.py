@@ -33,6 +33,31 @@ def test_retain_keeps_the_limits_that_are_not_given(topic: Topic) -> None:
     assert limits() == restante.Retention(None, 5, None, True)
 
 
+def test_full_queue_rejects_publishes_unless_it_has_chosen_a_gap(client: Client, queue: Queue, name: str) -> None:
+    def policy() -> list[tuple[str, bool]]:
+        return [(found.when_full, found.is_stated) for found in queue.subscriptions()]
+
+    topic = client.topic(name)
+    queue.update(max_messages=1)
+    queue.subscribe(name)
+    assert policy() == [("reject", False)]
+    topic.publish("kept")
+    with pytest.raises(restante.LimitExceededError):
+        topic.publish("rejected")
+
+    queue.subscribe(name, when_full="skip")
+    queue.subscribe(name)
+    assert policy() == [("skip", True)]
+    assert [topic.publish("missed").skipped_full for _ in range(2)] == [1, 1]
+    with queue.consume() as jobs:
+        job = jobs.receive()
+        assert (job.text, job.missed, job.redelivered, job.attempt, job.last_error) == ("kept", 2, False, 1, None)
+        job.ack().result()
+        topic.publish("next")
+        with jobs.receive() as job:
+            assert (job.text, job.missed) == ("next", 0)
+
+
 def test_subscriptions(client: Client, inbox: Inbox, queue: Queue, name: str) -> None:
     topic = client.topic(f"{name}.eu")
     topic.create()

@@ -104,6 +104,7 @@ class LocalDelivery:
     wakers: dict[object, Callable[[], None]] = field(default_factory=dict)
 
     offset = producer = sequence = 1
+    missed = 0
     sender = "anonymous"
     suspect = starts_once = malformed = False
     ttl_ms = topic = reply_to = receipt = None

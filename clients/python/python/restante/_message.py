@@ -226,6 +226,11 @@ class Delivery:
         return self._inner.redelivered
 
     @property
+    def missed(self) -> int:
+        """How many publishes its inbox or queue has missed just before or after it. One message reports each gap."""
+        return self._inner.missed
+
+    @property
     def delivery_count(self) -> int:
         """Which delivery this is, counting from 1. Releases count too. In an inbox it is a lower bound."""
         return self._inner.delivery_count

@@ -180,6 +180,7 @@ class Delivery:
     sequence: int
     timestamp: datetime
     redelivered: bool
+    missed: int
     delivery_count: int
     attempt: int
     ttl_ms: int | None

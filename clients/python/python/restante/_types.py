@@ -565,6 +565,8 @@ class Stats:
     """How many of the consumers are workers that poll a queue over HTTP."""
     counters: Counters
     rates: Annotated[Rates, lambda data: data]
+    suspended: int = 0
+    """Undelivered while the owners of their route are disabled or their JWTs have expired. Not yet received."""
 
     @property
     def held(self) -> int:
@@ -765,8 +767,10 @@ class Subscription:
     filter: str
     when_full: WhenFull
     suspended: bool
-    """Whether publishes skip it, because none of its owners may subscribe to the filter."""
+    """Whether it delivers nothing, because none of its owners may subscribe to the filter now."""
     owners: list[ObjectOwner]
+    is_stated: bool = False
+    """Whether a request has stated `when_full`. Otherwise a queue that skips keeps messages beyond its own limits."""
 
 
 @dataclass(frozen=True, slots=True)

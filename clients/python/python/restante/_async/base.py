@@ -131,11 +131,14 @@ class Subscriber(Named):
         """
         return await self._send(payload, options)
 
-    async def subscribe(self, filter: str, *, when_full: WhenFull = "skip") -> None:
+    async def subscribe(self, filter: str, *, when_full: WhenFull | None = None) -> None:
         """Copies the messages that are published to a topic from now on to here. Idempotent.
 
         In `filter`, `*` stands for one level and a trailing `>` for one or more, as in `orders.*.eu` or `orders.>`.
         A message that matches several subscriptions arrives once.
+
+        Without `when_full`, an existing subscription keeps its policy, and a new one of an inbox skips. A full queue
+        rejects publishes if the user may manage the topic, and otherwise keeps messages beyond its own limits.
         """
         await self._call("subscribe", filter, when_full)
 

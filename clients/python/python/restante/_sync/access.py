@@ -64,9 +64,14 @@ class Access(Handle):
         """
         self._request("set_password", user, password)
 
-    def delete_user(self, name: str) -> None:
-        """Deletes a user with its tokens, and closes its connections."""
-        self._request("delete_user", name)
+    def delete_user(self, name: str, *, objects: bool = False, delayed_messages: bool = False) -> None:
+        """Deletes a user with its tokens, and closes its connections.
+
+        It is rejected if the user is the last owner of a subscription, a binding or a schedule. Call `hand_over` first
+        to keep those, or pass `objects` to delete them too. The delayed messages and jobs that the user has sent are
+        still delivered, unless `delayed_messages` cancels them.
+        """
+        self._request("delete_user", name, objects, delayed_messages)
 
     def objects(self, user: str) -> list[SharedObject]:
         """Lists the subscriptions, bindings, schedules, routes, exchanges, queues and topics that a user owns."""
