@@ -52,7 +52,11 @@ export abstract class Handle {
 }
 
 export interface SubscribeOptions extends CallOptions {
-  /** Whether a publish skips this subscriber while it is full, or is rejected. */
+  /**
+   * Whether a publish skips this subscriber while it is full, or is rejected. Without it, an existing subscription
+   * keeps its policy, and a new one of an inbox skips. A full queue rejects publishes if the user may manage the topic,
+   * and otherwise keeps messages beyond its own limits.
+   */
   whenFull?: "skip" | "reject" | undefined;
 }
 

@@ -196,6 +196,11 @@ export class Message extends Content {
     return this.#wire.redelivered;
   }
 
+  /** How many publishes its inbox or queue has missed just before or after it. One message reports each gap. */
+  get missed(): number {
+    return this.#wire.missed ?? 0;
+  }
+
   /** How often it has been delivered, including now, and including deliveries that counted no attempt. */
   get deliveryCount(): number {
     return this.#wire.delivery_count;

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { FencedError, type Message, NoReplyError, NotFoundError } from "restante";
-import { Cluster, collect, range, setTimeoutMs, until } from "./cluster.js";
+import { FencedError, LimitExceededError, type Message, NoReplyError, NotFoundError } from "restante";
+import { Cluster, collect, gate, range, setTimeoutMs, until } from "./cluster.js";
 import { FaultyProxy } from "./proxy.js";
 
 const cluster = await Cluster.start();
@@ -14,7 +14,7 @@ test("an inbox is consumed in order, and leaving the loop acks and detaches", as
   const [bob] = await Promise.all([client.register("bob"), client.register("alice")]);
   await client.producer("alice").sendMany("bob", range(100));
   for await (const message of bob.consume({ prefetch: 8 })) {
-    assert.deepEqual([message.from, message.json()], ["alice", message.offset - 1]);
+    assert.deepEqual([message.from, message.json(), message.missed], ["alice", message.offset - 1, 0]);
     if (message.json() === 0) await until(() => isOnline("bob"));
     if (message.json() !== 47) message.ack();
     if (message.json() === 49) break;
@@ -115,6 +115,26 @@ test("a topic feeds its subscribers, and is replayed from bookmarks", async (t) 
   let missed = 0;
   await collect(again.read({ start: { offset: 1200 }, follow: false, onMissed: (count) => (missed += count) }));
   assert.equal(missed, 2);
+});
+
+test("a full queue rejects publishes, unless it has chosen a gap", async (t) => {
+  const client = cluster.connect(t);
+  const topic = client.topic("alarms");
+  const pager = client.queue("pager");
+  await pager.declare({ maxMessages: 1 });
+  await pager.subscribe("alarms");
+  await topic.publish("kept");
+  await assert.rejects(topic.publish("rejected"), LimitExceededError);
+
+  await pager.subscribe("alarms", { whenFull: "skip" });
+  // This keeps the stated policy.
+  await pager.subscribe("alarms");
+  await Promise.all([topic.publish("missed"), topic.publish("missed")]);
+  const received = gate<Message>();
+  await client.worker({ pager: (job) => received.open(job) }).start();
+  const job = await received.opened;
+  assert.deepEqual([job.text(), job.missed, job.redelivered, job.attempt], ["kept", 2, false, 1]);
+  assert.equal((await pager.info()).stats.suspended, 0);
 });
 
 test("a cursor continues after its commits", async (t) => {
