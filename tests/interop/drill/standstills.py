@@ -167,6 +167,8 @@ def leaving_colleague(scene):
     scene.work()
     scene.publish(scene.name)
     scene.run("user disable {name}")
+    # This one is held, and must arrive after the hand-over.
+    scene.publish(scene.name)
     scene.reported("suspended")
     scene.follow("user hand-over", USER="admin")
     scene.publish(scene.name)

@@ -132,7 +132,7 @@ class Routing(unittest.TestCase):
             for it in over_mqtt
         )
 
-    def test_full_queue_of_a_subscriber_causes_a_nack_and_stops_no_one(self):
+    def test_full_queue_of_a_subscriber_stops_no_one_and_misses_only_by_choice(self):
         publisher = self.amqp()
         publisher.exchange_declare("orders", "fanout")
         reader = self.amqp(user("reader", "subscribe exchange:orders", "manage queue:own", "consume queue:own"))
@@ -141,8 +141,12 @@ class Routing(unittest.TestCase):
             channel.queue_bind(queue, "orders")
         http("PATCH", "/v1/queues/own", {"max_messages": 1})
         publisher.basic_publish("orders", "", b"first")
-        self.assertRaises(pika.exceptions.NackError, publisher.basic_publish, "orders", "", b"second")
-        self.assertEqual([depth("billing"), depth("own")], [2, 1])
+        publisher.basic_publish("orders", "", b"second")
+        self.assertEqual([depth("billing"), depth("own")], [2, 2])
+        reader.queue_unbind("own", "orders")
+        reader.queue_bind("own", "orders", arguments={"x-when-full": "skip"})
+        self.assertRaises(pika.exceptions.NackError, publisher.basic_publish, "orders", "", b"third")
+        self.assertEqual([depth("billing"), depth("own")], [3, 2])
 
     def test_reply_queues_and_exclusive_queues_stay_private(self):
         client = self.amqp(user("shop", "send queue:requests", "manage queue:private", "consume queue:private"))
