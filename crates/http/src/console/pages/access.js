@@ -94,13 +94,15 @@ const deleteUser = (name) =>
       title: `Delete the user ${name}?`,
       body: html`
         <p>Its tokens are revoked. Its connections, sessions and cursors end. Its delayed messages are still delivered. It cannot be undone.</p>
-        ${stopping.length > 0 && html`<p>These stop unless you hand them over:</p><ul>${stopping.map((it) => html`<li>${it}</li>`)}</ul>`}`,
+        ${stopping.length > 0 && html`<p>These stop unless you hand them over. Subscriptions, bindings and schedules without another owner are deleted:</p><ul>${stopping.map((it) => html`<li>${it}</li>`)}</ul>`}`,
       fields: stopping.length > 0 ? [heir] : [],
       confirm: "Delete",
       danger: true,
       async action({ to }) {
         if (to) await ensure("POST", path`users/${name}/hand-over`, { to });
-        await change("DELETE", path`users/${name}`);
+        // Only a dialog that has listed objects confirms their deletion.
+        const objects = stopping.length > 0 && !to;
+        await change("DELETE", withQuery(path`users/${name}`, { objects }));
         return `Deleted the user ${name}.`;
       },
     });

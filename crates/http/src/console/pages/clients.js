@@ -135,7 +135,7 @@ function ClientSettings({ client: { name, server }, retry, cluster, mayManage })
 }
 
 function deregister({ name, registration }, stats) {
-  const messages = plural(depthOf(stats) + stats.delayed, "message");
+  const messages = plural(depthOf(stats) + stats.delayed + stats.suspended, "message");
   ask({
     title: `Deregister ${name}?`,
     body: html`
@@ -161,7 +161,7 @@ export function Client({ name, tab, cluster }) {
   function content({ stats, retry }) {
     const count = depthOf(stats);
     const purgeInbox = () =>
-      purge({ name, url: path`clients/${name}/messages`, count, remark: "Delayed messages stay." });
+      purge({ name, url: path`clients/${name}/messages`, count: count + stats.suspended, remark: "Delayed messages stay." });
     const figures = [
       { label: "Sent", value: rate(client.sent_per_minute), note: plural(client.producers, "producer") },
       client.dead_letters > 0 && {
@@ -174,7 +174,7 @@ export function Client({ name, tab, cluster }) {
       badges: html`<${Badge}>Server ${client.server}<//><${State} client=${client} />`,
       actions: html`
         ${mayManage && html`
-          <${Button} disabled=${count === 0} onClick=${purgeInbox}>Purge<//>
+          <${Button} disabled=${count + stats.suspended === 0} onClick=${purgeInbox}>Purge<//>
           <${Button} icon="trash" label="Deregister client" onClick=${() => deregister(client, stats)} />
           <${Button} onClick=${() => compose({ from: name })}>Send as this client<//>`}
         ${maySend && html`<${Button} kind="primary" icon="send" onClick=${() => compose({ to: name })}>Send to inbox<//>`}`,

@@ -191,7 +191,7 @@ function QueueSettings({ queue: { name, settings }, mayManage }) {
 }
 
 function remove({ name, stats }) {
-  const messages = plural(depthOf(stats) + stats.delayed, "message");
+  const messages = plural(depthOf(stats) + stats.delayed + stats.suspended, "message");
   ask({
     title: `Delete ${name}?`,
     body: html`
@@ -255,13 +255,14 @@ export function Queue({ name, tab }) {
     // Dead letters are listed as jobs of their origin, unless workers process them here.
     const hasJobs = !holdsDeadLetters || stats.counters.acked > 0;
     const removable = depthOf(stats) - stats.in_flight;
+    const purgeable = removable + stats.suspended;
     const currentTab = tab ?? (holdsDeadLetters ? "messages" : "activity");
     const remarks = [
       cancelled_jobs > 0 && `${plural(cancelled_jobs, "cancelled job")} can no longer be retried.`,
       "Leased, delayed and waiting jobs stay.",
       DEPENDENTS_FAIL,
     ];
-    const purgeQueue = () => purge({ name, url: `${url}/messages`, count: removable, remark: remarks.filter(Boolean).join(" ") });
+    const purgeQueue = () => purge({ name, url: `${url}/messages`, count: purgeable, remark: remarks.filter(Boolean).join(" ") });
     // Cancelling a queue's delayed messages as such would also cancel the jobs that wait for others.
     const cancelDelayed = waiting > 0 ? () => changeMatching(name, "cancel", { state: "delayed" }) : undefined;
     const figures = [
@@ -304,7 +305,7 @@ export function Queue({ name, tab }) {
           ${!paused && html`<${Button} icon="clock" label="Pause for a time" onClick=${() => pauseForATime(name)} />`}
           ${hasJobs && html`<${Button} onClick=${() => pauseSome(name)}>Pause task or group<//>`}
           ${stats.retrying > 0 && html`<${Button} onClick=${() => runRetries(name, stats.retrying)}>Retry now<//>`}
-          <${Button} disabled=${removable === 0} onClick=${purgeQueue}>Purge<//>
+          <${Button} disabled=${purgeable === 0} onClick=${purgeQueue}>Purge<//>
           <${Button} icon="trash" label="Delete queue" onClick=${() => remove(queue)} />`}
         ${holdsDeadLetters && mayManage && html`
           <${Button} kind="primary" icon="undo-2" disabled=${removable === 0} onClick=${() => redrive(name, removable)}>

@@ -31,7 +31,7 @@ const CLUSTER_FIELDS = [
     required: true,
     half: true,
   },
-  { name: "offline_session_bytes", label: "Size of an offline MQTT session", type: "size", required: true, half: true },
+  { name: "offline_session_bytes", label: "Size of an offline MQTT session", type: "size", unset: "No limit", half: true },
   { name: "offline_bytes", label: "Size of all offline sessions", type: "size", required: true, half: true },
   {
     name: "offline_when_full",

@@ -91,7 +91,7 @@ export const columns = {
 
 /** The key figures of a queue or an inbox, followed by `more`. `waiting` of `stats.delayed` wait for other jobs. */
 export function BacklogFigures({ stats, waiting = 0, more }) {
-  const { ready, in_flight, blocked, retrying, delayed } = stats;
+  const { ready, in_flight, blocked, retrying, delayed, suspended } = stats;
   const parts = { ready, "in flight": in_flight, blocked, retrying };
   const breakdown = Object.entries(parts)
     .filter(([, count]) => count > 0)
@@ -104,6 +104,7 @@ export function BacklogFigures({ stats, waiting = 0, more }) {
         value: number(delayed),
         note: waiting === 0 ? "not due yet" : waiting === delayed ? "for other jobs" : `${number(waiting)} waiting, ${number(delayed - waiting)} delayed`,
       },
+      suspended > 0 && { label: "Suspended", value: number(suspended), note: "held for a disabled or expired owner" },
       { label: "Oldest message", value: age(stats.oldest_age_ms), note: `${size(stats.bytes)} stored` },
       { label: "In", value: rate(stats.received_per_minute), note: `${number(stats.counters.received)} in total` },
       { label: "Acked", value: rate(stats.acked_per_minute), note: `${number(stats.counters.acked)} in total` },

@@ -87,6 +87,7 @@ export function Details({ message, actions }) {
     ["Priority", message.priority > 0 && message.priority],
     ["Attempt", message.attempt > 1 && message.attempt],
     ["Suspect", message.suspect && "Consumers have repeatedly died with it, so it is isolated"],
+    ["Gap", message.missed > 0 && `${plural(message.missed, "message")} missed just before or after it`],
     ["Next attempt", message.retry_at != null && dateTime(message.retry_at)],
     ["Due", message.suspended ? "When its sender has the permission again" : message.deliver_at != null && dateTime(message.deliver_at)],
     ["Expires in", message.ttl_ms != null && duration(message.ttl_ms)],

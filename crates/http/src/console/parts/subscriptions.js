@@ -10,6 +10,12 @@ import { ownerNames } from "./owners.js";
 
 const WHEN_FULL = { skip: "Skip this subscriber", reject: "Reject the publish" };
 
+/** A queue is skipped at its own limits only if a request has stated that. */
+function describePolicy({ subscriber, when_full, is_stated }) {
+  const keeps = when_full === "skip" && !is_stated && splitDestination(subscriber)[0] === "queue";
+  return keeps ? "Keep, up to the cluster's limits" : WHEN_FULL[when_full];
+}
+
 const isPattern = (filter) => /[*>]/.test(filter);
 
 function urlOf(kind, name, filter) {
@@ -36,12 +42,18 @@ function subscribe(known) {
       placeholder: "orders.>",
       hint: "* matches one level, and a final > matches one or more.",
     },
-    { name: "when_full", label: "When the subscriber is full", type: "select", options: WHEN_FULL },
+    {
+      name: "when_full",
+      label: "When the subscriber is full",
+      type: "select",
+      options: { "": "Default", ...WHEN_FULL },
+      hint: "By default, a subscription that exists keeps its policy. A new one skips a full inbox, and rejects the publish for a full queue if you may manage the topic.",
+    },
   ];
   ask({
     title: known.filter ? `Subscribe to ${known.filter}` : `Subscribe ${known.name}`,
     fields: fields.filter((field) => !(field.name in known)),
-    initial: { kind: "queue", when_full: "skip" },
+    initial: { kind: "queue" },
     confirm: "Subscribe",
     async action(values) {
       const { kind, name, filter, when_full } = { ...values, ...known };
@@ -86,7 +98,7 @@ export function Subscriptions({ kind, name, mayChange }) {
       cell: ({ subscriber }) => html`<${Destination} to=${subscriber} />`,
     },
     { title: "Topic or filter", kind: "name", cell: filterCell },
-    { title: "When full", kind: "wide", cell: ({ when_full }) => WHEN_FULL[when_full] },
+    { title: "When full", kind: "wide", cell: describePolicy },
     { title: "Owners", kind: "wide", cell: ({ owners }) => ownerNames(owners) },
     mayChange && {
       kind: "buttons",
