@@ -29,7 +29,7 @@ fn publish_reports_matches_and_follows_each_subscriptions_policy() {
 
     api.bodiless("PUT", "/topics/news/subscribers/bob?when_full=reject", 204);
     api.put("/queues/group", json!({ "max_messages": 1 }), 201);
-    api.bodiless("PUT", "/queues/group/subscriptions/*", 204);
+    api.bodiless("PUT", "/queues/group/subscriptions/*?when_full=skip", 204);
     assert_eq!(
         without_id(api.post_text(mandatory, "x", 201)),
         json!({ "duplicate": false, "inboxes": 2, "matched": 2, "full": 0 })
@@ -44,11 +44,11 @@ fn publish_reports_matches_and_follows_each_subscriptions_policy() {
     assert_eq!(api.get("/clients/bob")["backlog"], 2);
 
     let owners = json!([{ "user": null, "is_active": true }]);
-    let of_queue = json!([{ "subscriber": { "queue": "group" }, "filter": "*", "when_full": "reject", "suspended": false, "owners": owners }]);
+    let of_queue = json!([{ "subscriber": { "queue": "group" }, "filter": "*", "when_full": "reject", "is_stated": true, "suspended": false, "owners": owners }]);
     let page = api.get("/topics/news/subscriptions?limit=1");
     assert_eq!(
         page["subscriptions"],
-        json!([{ "subscriber": "bob", "filter": "news", "when_full": "reject", "suspended": false, "owners": owners }])
+        json!([{ "subscriber": "bob", "filter": "news", "when_full": "reject", "is_stated": true, "suspended": false, "owners": owners }])
     );
     let rest = api.get(&format!("/topics/news/subscriptions?after={}", text(&page["next"])));
     assert_eq!(rest, json!({ "subscriptions": of_queue }));
@@ -56,6 +56,47 @@ fn publish_reports_matches_and_follows_each_subscriptions_policy() {
     assert_eq!(api.get("/clients/bob/subscriptions")["when_full"], json!({ "news": "reject" }));
     api.bodiless("DELETE", "/queues/group/subscriptions/*", 204);
     assert_eq!(publish(&api, "x")["matched"], 1);
+}
+
+#[test]
+fn full_queue_rejects_publishes_by_default_and_loses_nothing() {
+    let cluster = shared_cluster(1, &[]);
+    let api = Api(cluster.address(0));
+    api.put("/queues/group", json!({ "max_messages": 1 }), 201);
+    api.bodiless("PUT", "/queues/group/subscriptions/news", 204);
+    let listed = api.get("/queues/group/subscriptions")["subscriptions"][0].take();
+    assert_eq!((&listed["when_full"], &listed["is_stated"]), (&json!("reject"), &json!(false)));
+    for payload in ["one", "two", "three"] {
+        assert_eq!(publish(&api, payload)["inboxes"], 1);
+        assert_eq!(api.post_text("/topics/news/messages", "early", 409)["code"], "subscriber_full");
+        let received = api.post("/queues/group/receive", json!({}), 200);
+        let message = &received["messages"][0];
+        assert_eq!((payloads(&received), message.get("missed")), (vec![payload], None));
+        api.post(&format!("/leases/{}/ack", text(&message["lease"])), json!({}), 200);
+    }
+    assert_eq!(api.get("/queues/group")["stats"]["counters"]["skipped"], 0);
+}
+
+#[test]
+fn stated_skip_survives_a_repeat_and_its_gap_is_reported() {
+    let cluster = shared_cluster(1, &[]);
+    let api = Api(cluster.address(0));
+    api.put("/queues/group", json!({ "max_messages": 1 }), 201);
+    api.put("/queues/next", json!({}), 201);
+    api.bodiless("PUT", "/queues/group/subscriptions/news?when_full=skip", 204);
+    api.bodiless("PUT", "/queues/group/subscriptions/news", 204);
+    assert_eq!(["one", "two", "three"].map(|payload| publish(&api, payload)["full"].take()), [0, 1, 1]);
+
+    let mut message = api.post("/queues/group/receive", json!({}), 200)["messages"][0].take();
+    assert_eq!(
+        json!([message["payload"], message["missed"], message["redelivered"], message["attempt"]]),
+        json!(["one", 2, false, 1])
+    );
+    // The message can be forwarded as it is, and the gap does not travel with it.
+    message["to"] = json!({ "queue": "next" });
+    api.post("/messages", message, 201);
+    let forwarded = api.get("/queues/next/messages");
+    assert_eq!((payloads(&forwarded), forwarded["messages"][0].get("missed")), (vec!["one"], None));
 }
 
 #[test]

@@ -11,7 +11,9 @@ use restante_broker::{ADMIN_TOKEN_FILE, generate_password, hash_token};
 use restante_proto::request::command::Command;
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::request::query::{Answer, Query};
-use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery, Identity, NamespaceQuota};
+use restante_proto::security::access::{
+    AccessAnswer, AccessChange, AccessQuery, AlsoDeleted, Identity, NamespaceQuota,
+};
 use restante_proto::security::auth::{AuthFailure, Credentials, LOGIN_TOKEN_DESCRIPTION, Secret};
 use restante_proto::wire::client::{Reply, Request, StatusDetail};
 use restante_proto::{CLIENT_MAGIC, CLIENT_VERSIONS, ErrorCode, Name, RequestId, Timestamp, limits};
@@ -263,9 +265,17 @@ fn deleting_a_user_reports_what_has_ended_with_it() {
         let token = admin.create_token(user, None);
         run(cluster.restante(&["queue", "subscribe", "jobs", user]).env("RESTANTE_TOKEN", token.expose())).ok();
     }
-    ["idle", "native"].into_iter().for_each(|user| admin.change(AccessChange::DeleteUser { user: name(user) }));
+    for (user, objects) in [("idle", false), ("native", true)] {
+        admin.change(AccessChange::DeleteUser {
+            user: name(user),
+            also: AlsoDeleted { objects, delayed_messages: false },
+        });
+    }
     let bearer = format!("Bearer {}", admin_token().expose());
-    assert_eq!(request(&admin.address, "DELETE", "/v1/users/web", &[("Authorization", &bearer)], None).status, 204);
+    assert_eq!(
+        request(&admin.address, "DELETE", "/v1/users/web?objects=true", &[("Authorization", &bearer)], None).status,
+        204
+    );
     let events = || cluster.run(&["status", "--events"]).ok();
     for user in ["native", "web"] {
         let reported = format!("user {user} in namespace default was deleted, which has ended");
@@ -490,7 +500,9 @@ fn audit_log_records_logins_denials_and_administration_and_no_log_has_a_secret()
     admin.with_token(&foreign).failure();
     admin.with_password("alice", "a wrong password").failure();
     admin.with_password("a password typed as the name", "").failure();
-    alice.try_change(AccessChange::DeleteUser { user: name("admin") }).expect_err("a denial");
+    alice
+        .try_change(AccessChange::DeleteUser { user: name("admin"), also: AlsoDeleted::default() })
+        .expect_err("a denial");
     cluster.stop(0);
 
     let log = cluster.log(0);

@@ -78,6 +78,9 @@ fn message(delivery: &Delivery, content: &Bytes) -> Value {
     if let Some(ttl_ms) = delivery.ttl_ms {
         message["ttl_ms"] = ttl_ms.into();
     }
+    if let Some(history) = delivery.history.as_ref().filter(|history| history.missed > 0) {
+        message["missed"] = history.missed.into();
+    }
     if let Some(topic) = &delivery.topic {
         message["topic"] = topic.as_str().into();
     }

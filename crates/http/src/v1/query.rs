@@ -171,9 +171,10 @@ impl Query {
         Ok(self.count("limit", limits::QUERY_RESULTS_MAX)?.unwrap_or(PAGE_SIZE_DEFAULT) as u32)
     }
 
-    pub fn when_full(&self) -> Result<WhenFull, QueryError> {
-        let rejects = self.choice("when_full", &["skip", "reject"])? == Some("reject");
-        Ok(if rejects { WhenFull::Reject } else { WhenFull::Skip })
+    /// Returns the policy for a full subscriber, if the request states one.
+    pub fn when_full(&self) -> Result<Option<WhenFull>, QueryError> {
+        let stated = self.choice("when_full", &["skip", "reject"])?;
+        Ok(stated.map(|policy| if policy == "reject" { WhenFull::Reject } else { WhenFull::Skip }))
     }
 
     pub fn flag(&self, name: &'static str) -> Result<bool, QueryError> {

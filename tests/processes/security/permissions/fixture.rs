@@ -168,7 +168,8 @@ impl Fixture {
         it.binding = text(&admin(&it, "GET", "/v1/bindings?source={exchange}", Value::Null)["bindings"][0]["id"]);
         it.release =
             number(user(&it, "POST", "/v1/releases", json!({ "release": "{name}", "queues": ["{queue}"] })), "id");
-        user(&it, "PUT", "/v1/queues/{queue}/subscriptions/{topic}", Value::Null);
+        // The default policy would be listed differently whenever a test takes `manage` from the user.
+        user(&it, "PUT", "/v1/queues/{queue}/subscriptions/{topic}?when_full=skip", Value::Null);
         let bridge =
             json!({ "remote": "hub", "direction": "inbound", "from": { "queue": "q" }, "to": { "queue": "{target}" } });
         user(&it, "PUT", "/v1/bridges/{bridge}", bridge);

@@ -27,7 +27,7 @@ use restante_proto::request::operation::{MembershipChange, Operation};
 use restante_proto::request::query::Query;
 use restante_proto::request::samples;
 use restante_proto::routing::{ConnectionLabel, RoutingChange, RoutingQuery, headers};
-use restante_proto::security::access::{AccessChange, AccessQuery, ListChange, NamespaceQuota, TokenKind};
+use restante_proto::security::access::{AccessChange, AccessQuery, AlsoDeleted, ListChange, NamespaceQuota, TokenKind};
 use restante_proto::security::auth::{Actor, AuthFailure, Credentials, Secret, TokenHash};
 use restante_proto::security::permission::Permission;
 use restante_proto::wire::client::{Reply, Request, StatusDetail};
@@ -251,6 +251,8 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::Redrive { queue: queue(), to: None, from: Offset(0), up_to: None }, manage()),
         (Operation::Redrive { queue: queue(), to: Some(names.target.clone()), from: Offset(0), up_to: None }, move_to_target()),
         (Operation::Subscribe { subscriber: Address::Queue(queue()), filter: topic(), when_full: WhenFull::Reject }, needs("manage queue:{queue}, subscribe topic:{topic}, manage topic:{topic}")),
+        (Operation::SetSubscription { subscriber: Address::Queue(queue()), filter: topic(), when_full: Some(WhenFull::Reject) }, needs("manage queue:{queue}, subscribe topic:{topic}, manage topic:{topic}")),
+        (Operation::SetSubscription { subscriber: Address::Queue(queue()), filter: topic(), when_full: None }, needs("manage queue:{queue}, subscribe topic:{topic}")),
         (Operation::Unsubscribe { subscriber: Address::Queue(queue()), filter: topic() }, manage()),
         (Operation::UpdateInboxRetry { client: client(), settings: vec![to_target()] }, needs("manage client:{name}, consume client:{name}, send queue:{target}")),
         (Operation::NackInbox { client: client(), registration, epoch, offset: Offset(1), nack: Nack::Release }, needs("consume client:{name}")),
@@ -295,7 +297,7 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (AccessChange::ImportPassword { user: user(), hash: imported() }, admin()),
         (AccessChange::CreateUser { user: new(), roles: Vec::new() }, admin()),
         (AccessChange::UpdateUser { user: user(), roles: None, disabled: Some(true) }, admin()),
-        (AccessChange::DeleteUser { user: user() }, admin()),
+        (AccessChange::DeleteUser { user: user(), also: AlsoDeleted::default() }, admin()),
         (AccessChange::CreateRole { role: new(), permissions: Vec::new() }, admin()),
         (AccessChange::UpdateRole { role: role(), permissions: ListChange::Add(vec![Permission::Admin]) }, admin()),
         (AccessChange::DeleteRole { role: role() }, admin()),

@@ -3,6 +3,8 @@
 use serde_json::{Value, json};
 
 use super::fixture::Server;
+use crate::http::api::field;
+use crate::support::wait_for;
 
 fn add_user(server: &Server, user: &str, role: &str) -> String {
     server.admin("POST", "/v1/users", json!({ "name": user, "roles": [role] }));
@@ -31,14 +33,42 @@ fn objects_are_listed_and_outlast_their_user_after_a_hand_over() {
     };
     server.admin("PATCH", "/v1/users/alice", json!({ "disabled": true }));
     assert_eq!(publish(), 0);
-    let status = server.admin("GET", "/v1/cluster", Value::Null).to_string();
-    assert!(status.contains("the queue readings in namespace default has missed messages"), "{status}");
+    assert_eq!(server.admin("GET", "/v1/queues/readings", Value::Null)["stats"]["suspended"], 1);
 
     let hand_over = |to| server.send(&server.admin_token, "POST", "/v1/users/alice/hand-over", &json!({ "to": to }));
     assert_eq!(hand_over("viewer").status, 400);
     assert_eq!(hand_over("stranger").json()["objects"], 70);
     server.admin("DELETE", "/v1/users/alice", Value::Null);
-    assert_eq!(publish(), 1);
+    assert_eq!(publish(), 2, "the hand-over releases the held copy");
+}
+
+#[test]
+fn deleting_a_user_ends_subscriptions_and_delayed_messages_only_on_request() {
+    let server = Server::start();
+    server.admin("PUT", "/v1/queues/readings", Value::Null);
+    for user in ["alice", "bob"] {
+        let token = add_user(&server, user, "app");
+        server.call(&token, "PUT", &format!("/v1/queues/readings/subscriptions/{user}"), Value::Null);
+        let later = json!({ "to": { "queue": "readings" }, "payload": user, "delay_ms": 3_600_000 });
+        server.call(&token, "POST", "/v1/messages", later);
+    }
+    let subscriptions =
+        || field(&server.admin("GET", "/v1/queues/readings/subscriptions", Value::Null)["subscriptions"], "filter");
+    let delayed = || server.admin("GET", "/v1/queues/readings", Value::Null)["stats"]["delayed"].take();
+
+    for target in ["/v1/users/alice", "/v1/users/alice?delayed_messages=true"] {
+        let refused = server.send(&server.admin_token, "DELETE", target, &Value::Null);
+        assert_eq!((refused.status, refused.json()["code"].take()), (409, json!("in_use")));
+    }
+    assert_eq!((subscriptions(), delayed()), (json!(["alice", "bob"]), json!(2)));
+
+    server.admin("DELETE", "/v1/users/alice?objects=true", Value::Null);
+    assert_eq!((subscriptions(), delayed()), (json!(["bob"]), json!(2)));
+    server.admin("DELETE", "/v1/users/bob?objects=true&delayed_messages=true", Value::Null);
+    wait_for("the cancellation", || (delayed() == 1).then_some(()));
+    assert_eq!(subscriptions(), json!([]));
+    let left = server.admin("GET", "/v1/delayed?queue=readings", Value::Null);
+    assert_eq!(left["delayed"][0]["message"]["payload"], "alice");
 }
 
 #[test]

@@ -150,6 +150,10 @@ pub struct Message {
     /// Whether consumers have repeatedly died, or let the lease expire, while they worked on the message. A queue leases such a
     /// suspect only with other suspects, and a worker should run nothing else beside them.
     pub suspect: bool,
+    /// Number of publishes that its inbox or queue has missed just before or after it, if any. Each is counted in one message, which
+    /// repeats the number if it is redelivered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missed: Option<u64>,
     /// Set while the message is in a dead-letter queue.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter: Option<DeadLetter>,
@@ -199,6 +203,7 @@ impl Message {
             attempt: delivery.attempt(),
             last_error: history.and_then(|history| history.last_error.clone()),
             suspect: history.is_some_and(|history| history.is_suspect),
+            missed: history.map(|history| history.missed).filter(|count| *count > 0),
             dead_letter: history.and_then(|history| history.dead_letter.as_ref()).map(DeadLetter::from),
             deaths: history.and_then(|it| Some(it.rerouted.as_ref()?.deaths.iter().map(Death::from).collect())),
             ttl_ms: delivery.ttl_ms,

@@ -40,10 +40,11 @@ pub struct QuotaChanges {
     #[serde(default, deserialize_with = "present")]
     #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
     storage_bytes: Option<Option<u64>>,
-    /// Maximum size in bytes up to which publishes are stored for one MQTT session that is offline.
-    #[cfg_attr(test, schema(minimum = 1))]
-    offline_session_bytes: Option<u64>,
-    /// The same for all offline sessions together.
+    /// Maximum size in bytes up to which publishes are stored for one MQTT session that is offline. Null removes the limit.
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
+    offline_session_bytes: Option<Option<u64>>,
+    /// Maximum size in bytes for all offline sessions together, with the messages that are held for suspended routes.
     #[cfg_attr(test, schema(minimum = 1))]
     offline_bytes: Option<u64>,
     /// What a publish at QoS 1 or 2 does if an offline session has reached one of its limits.
@@ -59,6 +60,7 @@ impl QuotaChanges {
         let count = |field, value, max: u32| Ok::<_, Problem>(within(field, value, 1..=max.into())?.map(|n| n as u32));
         positive("inbox_messages", self.inbox_messages.flatten())?;
         positive("storage_bytes", self.storage_bytes.flatten())?;
+        positive("offline_session_bytes", self.offline_session_bytes.flatten())?;
         let changes = [
             positive("inbox_bytes", self.inbox_bytes)?.map(ClusterQuota::InboxBytes),
             self.inbox_messages.map(ClusterQuota::InboxMessages),
@@ -69,7 +71,7 @@ impl QuotaChanges {
             positive("producer_idle_ms", self.producer_idle_ms)?.map(ClusterQuota::ProducerIdleMs),
             positive("idempotency_window_ms", self.idempotency_window_ms)?.map(ClusterQuota::IdempotencyWindowMs),
             self.storage_bytes.map(ClusterQuota::StorageBytes),
-            positive("offline_session_bytes", self.offline_session_bytes)?.map(ClusterQuota::OfflineSessionBytes),
+            self.offline_session_bytes.map(|bytes| ClusterQuota::OfflineSessionBytes(bytes.unwrap_or(u64::MAX))),
             positive("offline_bytes", self.offline_bytes)?.map(ClusterQuota::OfflineBytes),
             self.offline_when_full.map(ClusterQuota::OfflineWhenFull),
             self.offline_qos0.map(ClusterQuota::OfflineQos0),

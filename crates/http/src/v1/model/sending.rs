@@ -24,7 +24,7 @@ use crate::v1::problem::Problem;
 use crate::v1::query::{INTEGER_MAX, Query};
 
 /// The fields of a received message that describe its delivery. A send ignores them, so that a message can be forwarded.
-const DELIVERY_FIELDS: [&str; 18] = [
+const DELIVERY_FIELDS: [&str; 19] = [
     "offset",
     "message_id",
     "timestamp",
@@ -35,6 +35,7 @@ const DELIVERY_FIELDS: [&str; 18] = [
     "attempt",
     "last_error",
     "suspect",
+    "missed",
     "dead_letter",
     "deaths",
     "topic",

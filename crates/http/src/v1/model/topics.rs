@@ -223,9 +223,13 @@ pub struct Subscription {
     pub subscriber: Destination,
     /// A topic, or a filter with wildcards.
     pub filter: String,
-    /// What a publish does if the subscriber is full.
+    /// What a publish does if the subscriber is full. The default of a queue is shown as `skip` while none of its owners may manage the
+    /// filter.
     pub when_full: WhenFull,
-    /// Whether publishes skip it, because none of its owners may subscribe to the filter.
+    /// Whether a request has stated `when_full`. Otherwise a queue that skips keeps messages beyond its own limits, up to the cluster's.
+    pub is_stated: bool,
+    /// Whether it delivers nothing, because none of its owners may subscribe to the filter now. The messages are held if an owner is
+    /// only disabled or has an expired login. Otherwise they are skipped.
     pub suspended: bool,
     /// The users who have made or repeated it.
     pub owners: Vec<ObjectOwner>,
@@ -250,6 +254,7 @@ impl From<query::Page<query::Subscription>> for SubscriptionPage {
             subscriber: (&item.subscriber).into(),
             filter: item.filter.to_string(),
             when_full: item.when_full,
+            is_stated: item.is_stated,
             suspended: item.suspended,
             owners: item.owners.clone(),
         };

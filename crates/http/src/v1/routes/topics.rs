@@ -149,7 +149,7 @@ pub(super) async fn subscribers(
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,127}$", min_length = 1, max_length = 4096),
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
-        ("when_full" = Option<String>, Query, description = "If the subscriber is full, a publish either skips it, which is the default, or is rejected.", pattern = "^(skip|reject)$"),
+        ("when_full" = Option<String>, Query, description = "Whether a publish skips the inbox or is rejected if that is full. If omitted, a subscription that exists keeps its policy, and a new one skips.", pattern = "^(skip|reject)$"),
     ),
     responses(
         (status = 204, description = "The client is subscribed."),
@@ -169,7 +169,7 @@ pub(super) async fn add_subscriber(
     let session = caller.connect()?;
     let subscriber = Address::Inbox(client);
     let when_full = query.when_full()?;
-    session.operate(Operation::Subscribe { subscriber, filter: topic, when_full }).await?;
+    session.operate(Operation::SetSubscription { subscriber, filter: topic, when_full }).await?;
     Ok(Reply::no_content())
 }
 
@@ -238,7 +238,7 @@ pub(super) async fn subscriptions(
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("filter" = String, Path, description = "The percent-encoded filter, such as `orders.*.eu` or `orders.>`.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
-        ("when_full" = Option<String>, Query, description = "If the subscriber is full, a publish either skips it, which is the default, or is rejected.", pattern = "^(skip|reject)$"),
+        ("when_full" = Option<String>, Query, description = "Whether a publish skips the inbox or is rejected if that is full. If omitted, a subscription that exists keeps its policy, and a new one skips.", pattern = "^(skip|reject)$"),
     ),
     responses(
         (status = 204, description = "The client is subscribed."),
@@ -258,7 +258,7 @@ pub(super) async fn subscribe(
     let session = caller.connect()?;
     let subscriber = Address::Inbox(client);
     let when_full = query.when_full()?;
-    session.operate(Operation::Subscribe { subscriber, filter, when_full }).await?;
+    session.operate(Operation::SetSubscription { subscriber, filter, when_full }).await?;
     Ok(Reply::no_content())
 }
 
@@ -354,7 +354,7 @@ async fn list_subscriptions(caller: &Caller, of: Address, query: &Query) -> Resu
     params(
         ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("filter" = String, Path, description = "A percent-encoded topic or filter, such as `orders.new` or `orders.>`.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 4096),
-        ("when_full" = Option<String>, Query, description = "If the subscriber is full, a publish either skips it, which is the default, or is rejected.", pattern = "^(skip|reject)$"),
+        ("when_full" = Option<String>, Query, description = "Whether a publish skips the queue or is rejected if that is full. If omitted, a subscription that exists keeps its policy. A new one rejects while one of its owners may manage the topic, and otherwise keeps the messages beyond the queue's limits, up to the cluster's.", pattern = "^(skip|reject)$"),
     ),
     responses(
         (status = 204, description = "The queue is subscribed."),
@@ -372,10 +372,10 @@ pub(super) async fn subscribe_queue(
     FilterPath(filter): FilterPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    caller
-        .connect()?
-        .operate(Operation::Subscribe { subscriber: Address::Queue(queue), filter, when_full: query.when_full()? })
-        .await?;
+    let session = caller.connect()?;
+    let subscriber = Address::Queue(queue);
+    let when_full = query.when_full()?;
+    session.operate(Operation::SetSubscription { subscriber, filter, when_full }).await?;
     Ok(Reply::no_content())
 }
 

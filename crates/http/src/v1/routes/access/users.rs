@@ -4,7 +4,7 @@ use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::{Caller, RequestSession};
 use restante_proto::Name;
-use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery, ListChange, UserInfo};
+use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery, AlsoDeleted, ListChange, UserInfo};
 
 use super::{change, new_request_id, read};
 use crate::v1::extract::{Json, UserPath};
@@ -104,17 +104,28 @@ pub(super) async fn update(
 
 /// Deletes a user with its tokens, and ends its connections. Needs `admin`.
 ///
-/// The subscriptions, bindings and schedules that only it owns are deleted. List them first, and hand them over to keep them.
+/// If it is the last owner of a subscription, a binding or a schedule, hand its objects over first, or set `objects`. The delayed
+/// messages that it has sent are still delivered, unless `delayed_messages` is set.
 #[cfg_attr(test, utoipa::path(
     delete, path = "/v1/users/{user}", tag = "users", operation_id = "deleteUser",
-    params(("user" = String, Path, description = "The user's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    params(
+        ("user" = String, Path, description = "The user's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("objects" = Option<bool>, Query, description = "Also delete the subscriptions, bindings and schedules that have no other owner."),
+        ("delayed_messages" = Option<bool>, Query, description = "Also cancel the delayed messages and jobs that it has sent."),
+    ),
     responses(
         (status = 204, description = "The user was deleted."),
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`in_use`: it is the last owner of a subscription, a binding or a schedule, and `objects` is not set.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
-pub(super) async fn delete(Extension(caller): Extension<Caller>, UserPath(user): UserPath) -> Result<Reply, Problem> {
-    change(&caller.connect()?, AccessChange::DeleteUser { user }).await?;
+pub(super) async fn delete(
+    Extension(caller): Extension<Caller>,
+    UserPath(user): UserPath,
+    query: Query,
+) -> Result<Reply, Problem> {
+    let also = AlsoDeleted { objects: query.flag("objects")?, delayed_messages: query.flag("delayed_messages")? };
+    change(&caller.connect()?, AccessChange::DeleteUser { user, also }).await?;
     Ok(Reply::no_content())
 }
 
