@@ -438,7 +438,13 @@ fn limits_reference_states_the_real_values() {
         ("`--backups`", count(limits::BACKUPS_DEFAULT as u64)),
         ("`--max-payload`", bytes(limits::PAYLOAD_BYTES_DEFAULT as u64)),
         ("`--max-payload`", bytes(limits::PAYLOAD_BYTES_MAX as u64)),
-        ("`--offline-session-bytes`", bytes(limits::OFFLINE_SESSION_BYTES_DEFAULT)),
+        (
+            "`--offline-session-bytes`",
+            match limits::OFFLINE_SESSION_BYTES_DEFAULT {
+                u64::MAX => "no limit".to_owned(),
+                limit => bytes(limit),
+            },
+        ),
         ("Client queue or cursor name", bytes(limits::NAME_BYTES_MAX as u64)),
         ("Topic name", bytes(limits::TOPIC_BYTES_MAX as u64)),
         ("Server name", bytes(limits::SERVER_NAME_BYTES_MAX as u64)),

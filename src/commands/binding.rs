@@ -20,8 +20,8 @@ use crate::common::values;
 ///
 /// Every user who adds a binding becomes one of its owners. It is suspended while none of them has the permissions for it.
 ///
-/// If its queue is full, publishers wait only if an owner may manage the exchange. Otherwise, or with `--argument
-/// x-when-full=skip`, the queue misses the message.
+/// If its queue is full, publishers wait if an owner may manage the exchange. Otherwise the queue keeps the message beyond its
+/// own limits, up to the cluster's. With `--argument x-when-full=skip`, it misses the message.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:

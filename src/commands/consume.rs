@@ -37,6 +37,7 @@ Examples:
 
 Each --json line has offset, message_id, from, producer, sequence, timestamp, redelivered, delivery_count, attempt, \
 headers, and payload (or payload_base64 if it is not UTF-8). Messages published to a topic also have topic. \
+If the inbox has missed publishes, one message has their number in missed, and a warning goes to stderr. \
 Delivery receipts, requested with `send --receipt delivered`, also have receipt.")]
 pub struct Consume {
     /// Client name
@@ -95,6 +96,7 @@ impl Consume {
             let batch = batch.map_err(|error| self.add_context(error.into()))?;
             let mut lines = String::new();
             for (count, delivery) in (1..).zip(&batch) {
+                warn_of_gap(delivery);
                 lines.push_str(&line(delivery, self.output));
                 lines.push('\n');
                 if lines.len() >= PRINT_BYTES || count == batch.len() {
@@ -118,6 +120,24 @@ impl Consume {
 pub fn line(delivery: &Delivery, output: Output) -> String {
     let shown = MessageView::new(delivery);
     if output.json { output::json(&shown.json()) } else { shown.text() }
+}
+
+/// Describes the gap that a delivery reports, if there is one.
+pub fn gap_text(delivery: &Delivery) -> Option<String> {
+    (delivery.missed() > 0).then(|| {
+        format!(
+            "missed {} just before or after offset {}, because the subscriber was full or its subscription was suspended",
+            counted(delivery.missed(), "message"),
+            delivery.offset.0
+        )
+    })
+}
+
+/// Prints a warning on stderr if a delivery reports a gap.
+pub fn warn_of_gap(delivery: &Delivery) {
+    if let Some(gap) = gap_text(delivery) {
+        output::print_stderr(&format!("warning: {gap}"));
+    }
 }
 
 /// Show an inbox's pending messages without consuming them.
@@ -178,6 +198,7 @@ impl Peek {
             let page = client.peek(&self.name, cursor, u32::try_from(remaining).unwrap_or(u32::MAX)).await;
             let page = suggest_if_queue(client, &self.name, "queue peek", page).await;
             let page = page.context(format_args!("cannot peek at the inbox of {}", self.name))?;
+            page.messages.iter().for_each(warn_of_gap);
             page.messages.iter().try_for_each(|message| output::print(&(line(message, self.output) + "\n")))?;
             remaining = remaining.saturating_sub(page.messages.len() as u64);
             match page.next {

@@ -49,7 +49,7 @@ impl Deregister {
             let loss = async {
                 let stats = client.inbox_info(name).await.context(&cannot)?.stats;
                 let (_, retained) = client.inbox_settings(name).await.context(&cannot)?;
-                Ok(Loss::exactly(stats.held() + stats.delayed + retained))
+                Ok(Loss::exactly(stats.held() + stats.delayed + stats.suspended + retained))
             };
             let others =
                 async { vec![(client.subscriptions(name).await.map_or(0, |all| all.len() as u64), "subscription")] };

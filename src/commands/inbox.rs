@@ -107,7 +107,7 @@ impl Command {
                 let cannot = format!("cannot purge the inbox of {name}");
                 let loss = async {
                     let stats = client.inbox_info(name).await.context(&cannot)?.stats;
-                    Ok(Loss::exactly(stats.ready + stats.in_flight))
+                    Ok(Loss::exactly(stats.ready + stats.in_flight + stats.suspended))
                 };
                 confirm.dropping(format!("purging {name}'s inbox"), loss).await?;
                 let purged = client.purge_inbox(name).await.context(&cannot)?;

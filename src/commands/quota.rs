@@ -76,10 +76,10 @@ struct Changes {
     /// Maximum size of what all namespaces store together, or `none`. Namespaces and users get shares of it
     #[arg(long, value_name = "SIZE", value_parser = settings::size_or_none)]
     storage_bytes: Option<Optional<u64>>,
-    /// Maximum size of the messages that are stored for one offline MQTT session
-    #[arg(long, value_name = "SIZE")]
-    offline_session_bytes: Option<Size>,
-    /// The same for all offline sessions together. Each gets a share of it
+    /// Maximum size of the messages that are stored for one offline MQTT session, or `none` for only its share of --offline-bytes
+    #[arg(long, value_name = "SIZE", value_parser = settings::size_or_none)]
+    offline_session_bytes: Option<Optional<u64>>,
+    /// Maximum size of the messages of all offline sessions and suspended routes together. Each gets a share of it
     #[arg(long, value_name = "SIZE")]
     offline_bytes: Option<Size>,
     /// Whether an offline session at its limit skips a publish at QoS 1 or 2, or rejects it for all subscribers
@@ -101,7 +101,7 @@ impl Changes {
             self.producer_idle_timeout.map(ClusterQuota::ProducerIdleMs),
             self.idempotency_window.map(ClusterQuota::IdempotencyWindowMs),
             self.storage_bytes.map(|size| ClusterQuota::StorageBytes(size.0)),
-            self.offline_session_bytes.map(|size| ClusterQuota::OfflineSessionBytes(size.0)),
+            self.offline_session_bytes.map(|size| ClusterQuota::OfflineSessionBytes(size.0.unwrap_or(u64::MAX))),
             self.offline_bytes.map(|size| ClusterQuota::OfflineBytes(size.0)),
             self.offline_when_full.map(|policy| ClusterQuota::OfflineWhenFull(policy.into())),
             self.offline_qos0.map(ClusterQuota::OfflineQos0),
@@ -174,6 +174,7 @@ async fn loss(client: &Client, changes: &[ClusterQuota]) -> Result<Loss, Error> 
 fn text(quotas: &Quotas) -> String {
     let row = |quota: ClusterQuota| {
         let value = match quota {
+            ClusterQuota::OfflineSessionBytes(u64::MAX) => "none".to_owned(),
             ClusterQuota::InboxBytes(bytes)
             | ClusterQuota::OfflineSessionBytes(bytes)
             | ClusterQuota::OfflineBytes(bytes) => human_size(bytes),

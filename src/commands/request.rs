@@ -180,6 +180,7 @@ impl Reply {
         while left > 0 {
             let Some(request) = consumer.next().await else { return Ok(()) };
             let request = request?;
+            consume::warn_of_gap(&request);
             if let Some(to) = request.reply_to() {
                 let Some(payload) = self.answer(&request).await? else { continue };
                 match producer.send(&to, request.reply(payload)).await?.await {

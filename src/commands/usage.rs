@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use restante_client::usage::{self, AccountUsage, Resource, StoredObject};
-use restante_client::{Client, Error, NamespaceInfo};
+use restante_client::{AlsoDeleted, Client, Error, NamespaceInfo};
 use restante_http::json;
 use restante_proto::Name;
 use serde_json::json;
@@ -306,7 +306,11 @@ impl Delete {
         self.ask(found.len() as u64, found.iter().map(|(_, object)| object.bytes).sum()).await?;
         for (account, object) in found {
             let deleted = match kind {
-                Resource::Users => access.delete_user(name).await.map(|()| 1),
+                Resource::Users => {
+                    // The question has named the objects.
+                    let also = AlsoDeleted { objects: true, delayed_messages: false };
+                    access.delete_user_with(name, also).await.map(|()| 1)
+                }
                 Resource::Roles => access.delete_role(name).await.map(|()| 1),
                 _ => client.delete_objects(account.user.as_ref(), kind, Some(object.key)).await,
             };
@@ -324,7 +328,7 @@ impl Delete {
         }
         let contents = match (self.kind, bytes) {
             (Resource::Users, _) => {
-                " with its tokens, sessions, subscriptions, cursors and delayed messages".to_owned()
+                " with its tokens, sessions and cursors, and the subscriptions, bindings and schedules that it alone owns".to_owned()
             }
             (_, 0) => String::new(),
             _ => format!(" holding {}", human_size(bytes)),

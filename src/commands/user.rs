@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use restante_broker::generate_password;
-use restante_client::{Client, Credentials, Error, ObjectOwner, Ownership, UserInfo};
+use restante_client::{AlsoDeleted, Client, Credentials, Error, ErrorCode, ObjectOwner, Ownership, UserInfo};
 use restante_http::json;
 use restante_proto::limits::usage::Resource;
 use restante_proto::security::ownership::ShownObject;
@@ -101,16 +101,18 @@ enum Command {
     /// Delete a user with its tokens, and end whatever acts for it
     ///
     /// Its MQTT sessions, producers, consumers, reply inboxes and cursors end. So do the subscriptions, bindings, schedules and
-    /// dead-letter routes that it alone owns, unless they are handed over. Its clients, queues and topics stay.
+    /// dead-letter routes that it alone owns, if you confirm that and do not hand them over. Its clients, queues and topics stay.
     ///
-    /// Its delayed messages are still delivered, also those that wait for a permission. To cancel them, disable the user first and
-    /// run `restante usage delete delayed-messages --user NAME`.
+    /// Its delayed messages are still delivered, also those that wait for a permission, unless you pass --cancel-delayed.
     Delete {
         #[command(flatten)]
         target: Target,
         /// First hand its objects to this user
         #[arg(long, value_name = "USER")]
         hand_over_to: Option<Name>,
+        /// Cancel the delayed messages and jobs that it has sent
+        #[arg(long)]
+        cancel_delayed: bool,
         #[command(flatten)]
         confirm: Confirm,
     },
@@ -261,9 +263,10 @@ impl User {
                 access.set_disabled(name, false).await.context(cannot("enable", name))?;
                 self.report("enabled", name, format!("enabled user {name}"))
             }
-            Command::Delete { target: Target { name }, hand_over_to, confirm } => {
+            Command::Delete { target: Target { name }, hand_over_to, cancel_delayed, confirm } => {
                 let mut stopped = access.objects(name).await.context(cannot("delete", name))?;
                 stopped.retain(|it| hand_over_to.is_none() && !it.works_without(name));
+                let held = holdings(client, name).await.context(cannot("delete", name))?;
                 let effect = async {
                     let user = access.user(name).await.context(cannot("delete", name))?;
                     let tokens = access.tokens(Some(name)).await.context(cannot("delete", name))?.len() as u64;
@@ -271,23 +274,36 @@ impl User {
                     let lost: Vec<_> =
                         password.into_iter().chain((tokens > 0).then(|| counted(tokens, "token"))).collect();
                     let revoked = (!lost.is_empty()).then(|| format!("revoke {}", lost.join(" and ")));
-                    let ended = ends_with_user(client, name, hand_over_to.is_some() || !stopped.is_empty())
-                        .await
-                        .context(cannot("delete", name))?;
+                    let ended = ends_with_user(&held, hand_over_to.is_some() || !stopped.is_empty());
+                    let delayed = held.iter().find(|(kind, count)| *kind == Resource::DelayedMessages && *count > 0);
+                    let delayed = delayed.map(|(kind, count)| usage::amount(*count, *kind));
+                    let (cancelled, remark) = match delayed {
+                        Some(delayed) if *cancel_delayed => (Some(format!("cancel {delayed}")), String::new()),
+                        Some(delayed) => (
+                            None,
+                            format!("\nIts {delayed} will still be delivered, unless you pass --cancel-delayed."),
+                        ),
+                        None => (None, String::new()),
+                    };
                     let stops = (!stopped.is_empty())
                         .then(|| format!("stop these, unless you pass --hand-over-to USER:{}", bullets(&stopped)));
-                    Ok(revoked
-                        .into_iter()
-                        .chain(ended)
-                        .chain(stops)
-                        .reduce(|revoked, ended| format!("{revoked}, and {ended}")))
+                    let effects = Vec::from_iter([revoked, cancelled, ended, stops].into_iter().flatten());
+                    Ok((!effects.is_empty()).then(|| effects.join(", and ") + &remark))
                 };
-                let ended = ends_with_user(client, name, true).await.context(cannot("delete", name))?;
+                let ended = ends_with_user(&held, true);
                 confirm.ask(format!("deleting user {name}"), effect).await?;
                 if let Some(to) = hand_over_to {
                     access.hand_over(name, to).await.context(cannot("hand over the objects of", name))?;
                 }
-                access.delete_user(name).await.context(cannot("delete", name))?;
+                // An answer confirms the end of objects only if the question has listed some.
+                let objects = hand_over_to.is_none() && (confirm.is_given() || !stopped.is_empty());
+                let deleted =
+                    access.delete_user_with(name, AlsoDeleted { objects, delayed_messages: *cancel_delayed }).await;
+                let is_last_owner = matches!(deleted, Err(Error::Rejected(ErrorCode::InUse { .. })));
+                deleted.context(cannot("delete", name)).map_err(|failure| match is_last_owner {
+                    true => failure.hint("To delete its objects too, pass --yes without --hand-over-to."),
+                    false => failure,
+                })?;
                 let text = match hand_over_to {
                     Some(to) => format!("deleted user {name}; {to} has its objects"),
                     None if stopped.is_empty() => format!("deleted user {name}"),
@@ -339,17 +355,21 @@ fn list_objects(user: &Name, objects: &[Ownership]) -> String {
     render(columns, &Vec::from_iter(objects.iter().map(row)))
 }
 
-/// Describes what deleting the stored user `name` ends, as in `end 1 session, 2 subscriptions`.
-async fn ends_with_user(client: &Client, name: &Name, omits_shared: bool) -> Result<Option<String>, Failure> {
+/// The number of objects of each kind that the stored user `name` is charged for.
+async fn holdings(client: &Client, name: &Name) -> Result<Vec<(Resource, u64)>, Failure> {
     let own = client.accounts().await?.into_iter().filter(|account| {
         !account.is_deleted
             && account.user.as_ref().is_some_and(|it| it.name == *name && it.id.is_some() && !it.is_foreign)
     });
-    let kinds = own.flat_map(|account| account.usage.kinds).filter(|held| held.kind.ends_with_user());
+    Ok(own.flat_map(|account| account.usage.kinds).map(|held| (held.kind, held.count)).collect())
+}
+
+/// Describes which of its [`holdings`] end with a user, as in `end 1 session, 2 subscriptions`.
+fn ends_with_user(held: &[(Resource, u64)], omits_shared: bool) -> Option<String> {
     let is_shared = |kind| matches!(kind, Resource::Subscriptions | Resource::Schedules | Resource::DeadLetterRoutes);
-    let kinds = kinds.filter(|held| !(omits_shared && is_shared(held.kind)));
-    let ended: Vec<_> = kinds.map(|held| usage::amount(held.count, held.kind)).collect();
-    Ok((!ended.is_empty()).then(|| format!("end {}", joined(&ended))))
+    let kinds = held.iter().filter(|(kind, _)| kind.ends_with_user() && !(omits_shared && is_shared(*kind)));
+    let ended: Vec<_> = kinds.map(|(kind, count)| usage::amount(*count, *kind)).collect();
+    (!ended.is_empty()).then(|| format!("end {}", joined(&ended)))
 }
 
 /// Checks a new password early, so that `create` does not leave a user without it.

@@ -24,6 +24,11 @@ pub struct Confirm {
 }
 
 impl Confirm {
+    /// Whether `--yes` was given, which confirms every effect.
+    pub fn is_given(self) -> bool {
+        self.yes
+    }
+
     /// Asks whether `action` may drop the messages that `loss` counts, unless there are none or `--yes` was given.
     pub fn dropping<'a>(
         self,

@@ -51,6 +51,11 @@ pub fn millis_or_none(text: &str) -> Result<Optional<u64>, String> {
     optional(text, "none", millis)
 }
 
+/// Parses a duration, or `never`.
+pub fn duration_or_never(text: &str) -> Result<Optional<Duration>, String> {
+    optional(text, "never", values::duration)
+}
+
 /// Parses a non-zero duration into milliseconds, rounded up.
 pub fn millis(text: &str) -> Result<u64, String> {
     Ok(u64::try_from(values::duration(text)?.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
@@ -107,7 +112,7 @@ impl From<OverflowPolicy> for Overflow {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum WhenFullPolicy {
-    /// This subscriber misses the message, which is counted as skipped
+    /// This subscriber misses the message, which is counted as skipped and reported to its reader
     Skip,
     /// The publish is rejected, and no subscriber gets it
     Reject,

@@ -14,18 +14,25 @@ pub fn describe(title: &str, lines: &[(&str, String)]) -> String {
 
 /// The lines of [`describe`] for a queue or an inbox.
 pub fn lines(stats: &Stats) -> Vec<(&'static str, String)> {
-    vec![
+    let mut lines = vec![
         ("ready", grouped(stats.ready)),
         ("in flight", grouped(stats.in_flight)),
         ("blocked", grouped(stats.blocked)),
         ("retrying", grouped(stats.retrying)),
         ("delayed", grouped(stats.delayed)),
+    ];
+    if stats.suspended > 0 {
+        let count = grouped(stats.suspended);
+        lines.push(("suspended", format!("{count} held until an owner of their route is enabled or logs in")));
+    }
+    lines.extend([
         ("size", human_size(stats.bytes)),
         ("oldest", age(stats.oldest_age_ms)),
         ("consumers", grouped(stats.consumers.into())),
         ("rates", rates(stats)),
         ("totals", totals(stats)),
-    ]
+    ]);
+    lines
 }
 
 /// Names the limit that keeps a queue from leasing.

@@ -198,6 +198,9 @@ impl ChatSession<'_> {
                 Event::Delivery(None) => return Ok(()),
                 Event::Delivery(Some(delivery)) => {
                     let delivery = delivery.map_err(|error| self.chat.add_context(error.into()))?;
+                    if let Some(gap) = consume::gap_text(&delivery) {
+                        self.terminal.note(&gap)?;
+                    }
                     let line = consume::line(&delivery, self.chat.output);
                     tokio::select! {
                         biased;

@@ -62,7 +62,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("inbox-messages", "1000000"),
     ("inbox-bytes", "\"10GiB\""),
     ("storage-bytes", "\"100GiB\""),
-    ("offline-session-bytes", "\"64MiB\""),
+    ("offline-session-bytes", "\"none\""),
     ("offline-bytes", "\"10GiB\""),
     ("offline-when-full", "\"skip\""),
     ("max-payload", "\"4MiB\""),

@@ -42,7 +42,9 @@ pub enum Line {
 #[serde(deny_unknown_fields)]
 pub struct Subscription {
     pub topic: Name,
-    pub when_full: WhenFull,
+    /// `None` unless a request has stated it, so that an import does not turn a default into a choice.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub when_full: Option<WhenFull>,
 }
 
 impl Line {

@@ -127,6 +127,8 @@ async fn describe(client: &Client, source: &Address) -> Result<(Line, Vec<Cursor
     let queue = client.queue(&name);
     let info = queue.info().await?;
     let subscriptions = queue.subscriptions().await?.into_iter();
-    let subscriptions = subscriptions.map(|it| Subscription { topic: it.filter, when_full: it.when_full }).collect();
+    let subscriptions = subscriptions
+        .map(|it| Subscription { topic: it.filter, when_full: it.is_stated.then_some(it.when_full) })
+        .collect();
     Ok((Line::Queue { name, settings: Box::new(info.settings), subscriptions }, Vec::new()))
 }

@@ -8,6 +8,7 @@ mod view;
 use clap::{Args, Subcommand};
 use restante_client::{
     Client, Error, ErrorCode, JobAction, JobFilter, JobState, Operation, Outcome, QueuePage, Recipients, Redriven,
+    WhenFull,
 };
 use restante_http::json;
 use restante_proto::messaging::retention::Bookmark;
@@ -158,8 +159,11 @@ enum Command {
         #[arg(value_parser = values::filter)]
         topic: Name,
         /// What a publish does if the queue is full
-        #[arg(long, value_name = "POLICY", default_value = "skip")]
-        when_full: WhenFullPolicy,
+        ///
+        /// Without it, a subscription that exists keeps its policy. A new one rejects while one of its owners may manage the
+        /// topic. If none may, the queue keeps the messages beyond its own limits, up to the cluster's.
+        #[arg(long, value_name = "POLICY")]
+        when_full: Option<WhenFullPolicy>,
     },
     /// Remove a queue's subscription
     Unsubscribe {
@@ -280,7 +284,7 @@ impl Command {
                 })
             }
             Self::Subscribe { target: target @ Target { queue, output }, topic, when_full } => {
-                let subscribed = target.of(client).subscribe(topic, (*when_full).into()).await;
+                let subscribed = target.of(client).subscribe(topic, when_full.map(WhenFull::from)).await;
                 subscribed.context(format_args!("cannot subscribe queue {queue} to {topic}"))?;
                 values::warn_of_mqtt_spelling(topic);
                 let done = json!({ "action": "subscribed", "queue": queue, "topic": topic });
@@ -352,7 +356,7 @@ impl Target {
     async fn deletion_effect(&self, client: &Client) -> Result<Option<String>, Failure> {
         let queue = self.of(client);
         let info = queue.info().await.context(self.cannot("delete"))?;
-        let messages = info.stats.held() + info.stats.delayed;
+        let messages = info.stats.held() + info.stats.delayed + info.stats.suspended;
         if messages == 0 {
             return Ok(None);
         }
@@ -372,7 +376,7 @@ impl Target {
     async fn purge_effect(&self, client: &Client) -> Result<Option<String>, Failure> {
         let queue = self.of(client);
         let info = queue.info().await.context(self.cannot("purge"))?;
-        let messages = info.stats.held() - info.stats.in_flight;
+        let messages = info.stats.held() - info.stats.in_flight + info.stats.suspended;
         let dropped = amounts(&[(messages, "message"), (info.cancelled_jobs, "cancelled job")]);
         if dropped.is_empty() {
             return Ok(None);

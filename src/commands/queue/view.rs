@@ -8,7 +8,7 @@ use restante_proto::request::query::{ConsumerInfo, MessageState, Poller, QueueIn
 use restante_proto::{Id, Name};
 use serde::Serialize;
 
-use crate::commands::consume::MessageView;
+use crate::commands::consume::{MessageView, warn_of_gap};
 use crate::common::failure::Failure;
 use crate::common::output::{Output, counted, exact_duration, grouped, human_size, joined};
 use crate::common::table::{Align, render};
@@ -210,6 +210,7 @@ struct Peeked {
 }
 
 pub fn print_peeked(QueuedMessage { message, state, bookmark }: &QueuedMessage, output: Output) -> Result<(), Failure> {
+    warn_of_gap(message);
     let view = MessageView::new(message);
     output.print(&Peeked { queue_id: bookmark.log, message: json::QueuedMessage::new(*state, view.json()) }, |_| {
         let (state, next) = match state {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use restante_broker::{MqttSettings, Settings};
 
+use crate::common::settings::{self, Optional};
 use crate::common::values::{self, Ports};
 
 /// Further ports, and the rules that MQTT leaves to the server.
@@ -14,10 +15,10 @@ pub struct MqttArgs {
     /// Further ports for MQTT on the host of --listen, e.g. 1883, or 8883 with --tls-cert. See also --listener
     #[arg(long, value_name = "PORTS", env = "RESTANTE_MQTT_PORTS")]
     mqtt_ports: Option<Ports>,
-    /// How long the persistent session of an MQTT 3.1 or 3.1.1 client outlives its connection
-    #[arg(long, value_name = "DURATION", env = "RESTANTE_MQTT_SESSION_EXPIRY", default_value = "7d",
-          value_parser = values::duration)]
-    mqtt_session_expiry: Duration,
+    /// How long the persistent session of an MQTT 3.1 or 3.1.1 client outlives its connection, or `never` for no expiry
+    #[arg(long, value_name = "DURATION", env = "RESTANTE_MQTT_SESSION_EXPIRY", default_value = "never",
+          value_parser = settings::duration_or_never)]
+    mqtt_session_expiry: Optional<Duration>,
     /// Topic filters that no MQTT client may subscribe to, as FILTER,… They are compared as text, e.g. '#'
     #[arg(long, value_name = "FILTERS", env = "RESTANTE_MQTT_DENY_FILTERS")]
     mqtt_deny_filters: Option<String>,
@@ -37,7 +38,7 @@ impl MqttArgs {
 
     pub fn apply(&self, settings: &mut Settings) {
         settings.mqtt = MqttSettings {
-            session_expiry: self.mqtt_session_expiry,
+            session_expiry: self.mqtt_session_expiry.0,
             denied_filters: self.mqtt_deny_filters.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect(),
             topic_aliases: self.mqtt_topic_aliases,
             max_lease: self.mqtt_max_lease,

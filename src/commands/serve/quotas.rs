@@ -42,10 +42,13 @@ pub struct QuotaArgs {
     #[arg(long, value_name = "SIZE", env = "RESTANTE_STORAGE_BYTES", help_heading = HEADING,
           value_parser = settings::size_or_none)]
     pub storage_bytes: Option<Optional<u64>>,
-    /// Maximum size of the messages that are stored for one offline MQTT session [default: 64MiB]
-    #[arg(long, value_name = "SIZE", env = "RESTANTE_OFFLINE_SESSION_BYTES", help_heading = HEADING)]
-    offline_session_bytes: Option<Size>,
-    /// The same for all offline sessions together [default: a quarter of the free disk space]
+    /// Maximum size of the messages that are stored for one offline MQTT session, or `none` for only its share of
+    /// --offline-bytes [default: none]
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_OFFLINE_SESSION_BYTES", help_heading = HEADING,
+          value_parser = settings::size_or_none)]
+    offline_session_bytes: Option<Optional<u64>>,
+    /// Maximum size of the messages of all offline sessions and suspended routes together [default: a quarter of the free
+    /// disk space]
     #[arg(long, value_name = "SIZE", env = "RESTANTE_OFFLINE_BYTES", help_heading = HEADING)]
     pub offline_bytes: Option<Size>,
     /// Whether an offline session at its limit skips a publish at QoS 1 or 2, or rejects it for all subscribers [default:
@@ -69,7 +72,7 @@ impl QuotaArgs {
             self.producer_idle_timeout.map(ClusterQuota::ProducerIdleMs),
             self.idempotency_window.map(ClusterQuota::IdempotencyWindowMs),
             self.storage_bytes.map(|size| ClusterQuota::StorageBytes(size.0)),
-            self.offline_session_bytes.map(|size| ClusterQuota::OfflineSessionBytes(size.0)),
+            self.offline_session_bytes.map(|size| ClusterQuota::OfflineSessionBytes(size.0.unwrap_or(u64::MAX))),
             self.offline_bytes.map(|size| ClusterQuota::OfflineBytes(size.0)),
             self.offline_when_full.map(|policy| ClusterQuota::OfflineWhenFull(policy.into())),
             self.offline_qos0.map(ClusterQuota::OfflineQos0),

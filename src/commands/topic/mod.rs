@@ -6,7 +6,7 @@ use restante_client::ObjectOwner;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use restante_client::{Address, Client, Error, ErrorCode};
+use restante_client::{Address, Client, Error, ErrorCode, WhenFull};
 use restante_http::json;
 use restante_proto::messaging::retention::{Retention, Start};
 use restante_proto::messaging::topic::is_topic;
@@ -75,8 +75,10 @@ enum Command {
         #[command(flatten)]
         subscription: SubscriptionArgs,
         /// What a publish does if the inbox is full
-        #[arg(long, value_name = "POLICY", default_value = "skip")]
-        when_full: WhenFullPolicy,
+        ///
+        /// Without it, a subscription that exists keeps its policy, and a new one skips.
+        #[arg(long, value_name = "POLICY")]
+        when_full: Option<WhenFullPolicy>,
     },
     /// Remove a client's subscription
     Unsubscribe(SubscriptionArgs),
@@ -199,7 +201,7 @@ impl Command {
                 output.print(&done, |_| format!("deleted topic {topic}{with}"))
             }
             Self::Subscribe { subscription: SubscriptionArgs { name, topic, output }, when_full } => {
-                let subscribed = client.subscribe_with(name, topic, (*when_full).into()).await;
+                let subscribed = client.subscribe_with(name, topic, when_full.map(WhenFull::from)).await;
                 let subscribed = suggest_if_queue(client, name, "queue subscribe", subscribed).await;
                 subscribed.context(format_args!("cannot subscribe {name} to {topic}"))?;
                 values::warn_of_mqtt_spelling(topic);
@@ -387,11 +389,14 @@ pub fn print_subscriptions(subscriptions: &[Subscription], output: Output) -> Re
             return "no subscriptions".to_owned();
         }
         let row = |row: &Subscription| {
+            // Only for a queue does it matter whether the policy was chosen.
+            let default =
+                if !row.is_stated && matches!(row.subscriber, Address::Queue(_)) { " (not stated)" } else { "" };
             let state = if row.suspended { " (suspended: no owner may subscribe)" } else { "" };
             [
                 row.subscriber.to_string(),
                 row.filter.to_string(),
-                format!("{}{state}", row.when_full.name()),
+                format!("{}{default}{state}", row.when_full.name()),
                 ObjectOwner::list(&row.owners),
             ]
         };

@@ -22,6 +22,7 @@ use restante_proto::request::command::{MESSAGE_GROUP, MESSAGE_KEY};
 use restante_proto::{Name, limits};
 use restante_runtime as runtime;
 
+use crate::commands::consume;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::interrupt::Interrupt;
@@ -321,6 +322,7 @@ impl Work {
         job: Job,
         slot: Slot,
     ) -> Result<Ending, Failure> {
+        consume::warn_of_gap(&job);
         let context = job.context();
         let verdict = match self.run_program(program, &context, &slot).await {
             Ok(Exited::Succeeded(stdout)) => self.success(client, &context, stdout).await,

@@ -6,6 +6,7 @@ use std::process::{Child, Stdio};
 
 use serde_json::{Value, json};
 
+use crate::http::api::ready_cluster;
 use crate::support::{Cluster, Ran, is_alive, run, run_briefly, signal, wait_for};
 
 /// Runs a command whose arguments contain no spaces.
@@ -263,18 +264,52 @@ fn subscriptions_feed_queues_and_choose_what_happens_when_full() {
     cli(&cluster, "queue create billing --max-messages 1").ok();
     cli(&cluster, "queue subscribe billing orders.>").ok();
     assert_eq!(cli(&cluster, "send --topic orders.new --mandatory a").ok(), "accepted: reached 1 subscriber\n");
+    cli(&cluster, "send --topic orders.new b").fails(3, "is full and rejects publishes");
+    assert_eq!(stats(&cluster, "billing")["counters"]["skipped"], 0);
+    assert!(cli(&cluster, "queue subscriptions billing").ok().contains("reject (not stated)"));
+    let exported = || {
+        let text = cli(&cluster, "export --queue billing").ok();
+        serde_json::from_str::<Value>(text.lines().next().unwrap()).unwrap()["subscriptions"].take()
+    };
+    assert_eq!(exported(), json!([{ "topic": "orders.>" }]));
+
+    cli(&cluster, "queue subscribe billing orders.> --when-full skip").ok();
+    // A repeat that states nothing keeps the policy.
+    cli(&cluster, "queue subscribe billing orders.>").ok();
+    assert_eq!(exported(), json!([{ "topic": "orders.>", "when_full": "skip" }]));
     assert_eq!(
         cli(&cluster, "send --topic orders.new b").ok(),
         "accepted: reached 0 subscribers; skipped 1 as full or suspended\n"
     );
+    let peeked = cli(&cluster, "queue peek billing --json");
+    assert!(peeked.stderr.contains("warning: missed 1 message just before or after offset 1"), "{}", peeked.stderr);
+    assert_eq!(peeked.json()["missed"], 1);
+
     cli(&cluster, "queue subscribe billing orders.> --when-full reject").ok();
     cli(&cluster, "send --topic orders.new c").fails(3, "is full and rejects publishes");
     let subscriber = json!({ "queue": "billing" });
-    let expected = json!({ "subscriptions": [{ "subscriber": subscriber, "filter": "orders.>", "when_full": "reject", "suspended": false, "owners": [{ "user": null, "is_active": true }] }] });
+    let expected = json!({ "subscriptions": [{ "subscriber": subscriber, "filter": "orders.>", "when_full": "reject", "is_stated": true, "suspended": false, "owners": [{ "user": null, "is_active": true }] }] });
     assert_eq!(cli(&cluster, "topic subscriptions orders.new --json").json(), expected);
     assert_eq!(cli(&cluster, "queue subscriptions billing --json").json(), expected);
     cli(&cluster, "queue unsubscribe billing orders.>").ok();
     assert_eq!(cli(&cluster, "queue subscriptions billing").ok(), "no subscriptions\n");
+}
+
+#[test]
+fn consume_warns_of_a_gap_once() {
+    let cluster = ready_cluster(1, &["bob"], &["--inbox-messages", "1"]);
+    for line in ["topic subscribe bob news", "publish news a", "publish news b", "publish news c"] {
+        cli(&cluster, line).ok();
+    }
+    let consumed = cli(&cluster, "consume bob --count 1 --json");
+    assert!(consumed.stderr.contains("warning: missed 2 messages"), "{}", consumed.stderr);
+    let message = consumed.json();
+    assert_eq!(json!([message["payload"], message["missed"], message["delivery_count"]]), json!(["a", 2, 1]));
+
+    cli(&cluster, "publish news d").ok();
+    let consumed = cli(&cluster, "consume bob --count 1 --json");
+    assert!(!consumed.stderr.contains("missed"), "{}", consumed.stderr);
+    assert_eq!(consumed.json().get("missed"), None);
 }
 
 #[test]

@@ -258,6 +258,76 @@ fn subscription_is_suspended_while_its_user_has_no_role() {
 }
 
 #[test]
+fn copies_of_a_disabled_owner_are_held_until_it_is_enabled() {
+    let (cluster, admin) = secured_cluster(1);
+    let root = User::root(&cluster, admin);
+    let erin = root.add("default", "erin", &["manage queue:pay", "subscribe topic:hr.>"]);
+    root.cli("queue create pay").ok();
+    erin.cli("queue subscribe pay hr.>").ok();
+    root.cli("user disable erin").ok();
+    root.cli("publish hr.pay one").ok();
+    root.cli("publish hr.pay two").ok();
+    let counts = || {
+        let stats = root.get("/v1/queues/pay")["stats"].take();
+        json!([stats["ready"], stats["suspended"], stats["counters"]["skipped"]])
+    };
+    assert_eq!(counts(), json!([0, 2, 0]));
+    assert_has(&root.cli("queue show pay").ok(), "2 held until an owner");
+    root.cli("queue purge pay").fails(2, "would drop 2 messages");
+    root.cli("queue delete pay").fails(2, "would drop 2 messages");
+
+    root.cli("user enable erin").ok();
+    root.cli("publish hr.pay three").ok();
+    wait_for("the release", || (counts() == json!([3, 0, 0])).then_some(()));
+    assert_eq!(payloads(&root.get("/v1/queues/pay/messages")), ["one", "two", "three"]);
+    assert!(!root.cli("queue show pay").ok().contains("suspended"));
+}
+
+#[test]
+fn user_delete_says_what_ends_and_cancels_delayed_messages_only_on_request() {
+    let (cluster, admin) = secured_cluster(1);
+    let root = User::root(&cluster, admin);
+    root.cli("queue create pay").ok();
+    for name in ["erin", "finn"] {
+        let user = root.add("default", name, &["manage queue:pay", "send queue:pay", "subscribe topic:hr.>"]);
+        user.cli(&format!("queue subscribe pay hr.{name}.>")).ok();
+        user.cli(&format!("queue send pay --delay 1h {name}")).ok();
+    }
+    let subscriptions = || items(&root.get("/v1/queues/pay/subscriptions")["subscriptions"]).len();
+    let delayed = || root.get("/v1/queues/pay")["stats"]["delayed"].take();
+    root.cli("user delete erin").fails(2, "Its 1 delayed message will still be delivered");
+    root.cli("user delete erin --cancel-delayed").fails(2, "cancel 1 delayed message");
+    assert_eq!((subscriptions(), delayed()), (2, json!(2)));
+
+    assert_has(&root.cli("user delete erin --yes").ok(), "subscription of queue pay to hr.erin.>");
+    assert_eq!((subscriptions(), delayed()), (1, json!(2)));
+    root.cli("user delete finn --cancel-delayed --yes").ok();
+    wait_for("the cancellation", || (delayed() == 1).then_some(()));
+    assert_eq!(subscriptions(), 0);
+    assert_has(&root.cli("delayed list --queue pay").ok(), "erin");
+}
+
+#[test]
+fn offline_session_quota_can_be_none() {
+    let cluster = ready_cluster(1, &[], &[]);
+    let patch = |value: Value| {
+        let changes = json!({ "offline_session_bytes": value });
+        call(&cluster.address(0), "PATCH", "/quotas", Some(changes)).expect_status(200);
+    };
+    let quota = || cluster.run(&["quota", "show", "--json"]).json().get("offline_session_bytes").cloned();
+    assert_eq!(quota(), Some(Value::Null));
+    patch(json!(1000));
+    assert_eq!(quota(), Some(json!(1000)));
+    cluster.run(&["quota", "set", "--offline-session-bytes", "none"]).ok();
+    let text = cluster.run(&["quota", "show"]).ok();
+    assert!(text.lines().any(|line| line.contains("offline-session-bytes") && line.ends_with("none")), "{text}");
+    cluster.run(&["quota", "set", "--offline-session-bytes", "1KiB"]).ok();
+    assert_eq!(quota(), Some(json!(1024)));
+    patch(Value::Null);
+    assert_eq!(quota(), Some(Value::Null));
+}
+
+#[test]
 fn pipeline_drains_a_namespace_at_its_storage_quota() {
     let cluster = ready_cluster(1, &[], &[]);
     let cli = |line: &str| cluster.run(&line.split(' ').collect::<Vec<_>>());
