@@ -78,6 +78,19 @@ async fn subscriptions_feed_inboxes_and_queues_and_are_listed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn subscribing_works_before_the_feature_level_has_risen() {
+    let cluster = single_server(&["--max-feature-level", "4"]);
+    let client = registered(&cluster, &[]).await;
+    let group = client.queue("group");
+    group.create(QueueOptions::new()).await.unwrap();
+    group.subscribe("a", None).await.unwrap();
+    group.subscribe("b", WhenFull::Reject).await.unwrap();
+    let listed = group.subscriptions().await.unwrap();
+    let policies = Vec::from_iter(listed.iter().map(|it| (it.filter.as_str(), it.when_full, it.is_stated)));
+    assert_eq!(policies, [("a", WhenFull::Skip, false), ("b", WhenFull::Reject, false)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn readers_start_where_they_are_told() {
     let cluster = single_server(&[]);
     let client = registered(&cluster, &[]).await;

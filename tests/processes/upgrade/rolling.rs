@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use restante_client::{Client, Error, ErrorCode};
+use restante_client::{Client, Error, ErrorCode, QueueOptions};
 use restante_proto::request::operation::Operation;
-use restante_proto::{FeatureLevel, Release, Timestamp};
+use restante_proto::routing::RoutingChange;
+use restante_proto::{FeatureLevel, Release, Sequence, Timestamp};
 use serde_json::Value;
 
 use super::features::{Features, admin_settings, secured};
@@ -65,10 +66,15 @@ impl Build {
     }
 }
 
-/// An operation that no release before the newest knows, if that has added one.
+/// An operation that no release before the newest knows, if that has added one. It must have no form in the previous release,
+/// which the client would send instead.
 fn newest_operation() -> Option<Operation> {
     match Release::NEWEST {
-        Release::V0_2 | Release::V0_3 | Release::V0_4 | Release::V0_5 => None,
+        Release::V0_2 | Release::V0_3 | Release::V0_4 => None,
+        Release::V0_5 => {
+            let change = RoutingChange::AnnounceAcks { up_to: Sequence(0), acks: Vec::new() };
+            Some(Operation::Routing { connection: None, change: Box::new(change) })
+        }
     }
 }
 
@@ -97,6 +103,10 @@ async fn upgrade_and_roll_back(old: &Build) {
         let too_new = client.operate(operation).await;
         assert!(matches!(too_new, Err(Error::Rejected(ErrorCode::Version { .. }))), "{too_new:?}");
     }
+    let subscriber = client.queue("subscriber");
+    subscriber.create(QueueOptions::new()).await.expect("a queue");
+    subscriber.subscribe("unused.>", None).await.expect("a subscription in the form that the old server knows");
+    subscriber.delete().await.expect("a deletion");
 
     let load = Load::start(&cluster, "mixed", old_cli).await;
     eprintln!("== two of three servers are upgraded");
