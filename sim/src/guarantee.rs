@@ -28,6 +28,8 @@ pub enum Guarantee {
     Authorized,
     /// P11: every waiting message has its true reason, and every message that ends without an ack is counted by its reason.
     Explained,
+    /// P12: every target of an acked message gets it, unless a stated rule ends its copy or its reader is told of the gap.
+    Kept,
 }
 
 /// A violated guarantee.

@@ -174,8 +174,12 @@ fn describe(mismatch: &Mismatch) -> Violation {
     let [expected, actual] =
         [&mismatch.expected, &mismatch.actual].map(|effect| effect.as_deref().unwrap_or("nothing"));
     let cause = mismatch.cause.as_ref().map(|cause| format!(", {cause}")).unwrap_or_default();
-    let text = format!("an entry has other effects than in the model: entry {}{cause}", mismatch.index);
-    let mut violation = Violation::new(guarantee_of(expected, actual), text).answers(expected, actual);
+    let (guarantee, rule) = match mismatch.is_loss {
+        true => (Guarantee::Kept, "an entry loses a copy that the model keeps, or does not report a gap"),
+        false => (guarantee_of(expected, actual), "an entry has other effects than in the model"),
+    };
+    let text = format!("{rule}: entry {}{cause}", mismatch.index);
+    let mut violation = Violation::new(guarantee, text).answers(expected, actual);
     let label = mismatch.message.as_ref().and_then(|message| Label::of_content(&message.content));
     violation.subjects.extend(label.map(|label| Subject::Message(label.0)));
     violation.subjects.extend(mismatch.place.as_ref().map(|place| Subject::Object(place.id)));
@@ -211,5 +215,17 @@ mod tests {
         assert!(apply(1, Vec::new()).is_ok());
         assert!(apply(2, vec!["AccessChanged".to_owned()]).is_err());
         assert!(checker.check_contents(&[StoredMessage { registration: 1, offset: 1, digest: 0 }]).is_err());
+    }
+
+    #[test]
+    fn loss_violates_p12_whatever_the_effects() {
+        let guarantee = |is_loss| {
+            let expected = Some("Appended".to_owned());
+            let steps = Vec::new();
+            let mismatch =
+                Mismatch { index: 1, expected, actual: None, cause: None, message: None, place: None, steps, is_loss };
+            describe(&mismatch).guarantee
+        };
+        assert_eq!([true, false].map(guarantee), [Guarantee::Kept, Guarantee::Durable]);
     }
 }

@@ -1,6 +1,7 @@
 //! What runs have executed, according to their histories. What a plan only switches on does not count.
 
 mod features;
+mod held;
 mod operations;
 mod report;
 
@@ -42,6 +43,7 @@ impl Executed {
     /// The coverage of one run of `plan`.
     pub fn new(plan: &Plan, history: &History, probes: Coverage) -> Self {
         let mut executed = Self { probes, ..Self::default() };
+        held::record(history, &mut executed.probes);
         let succeeded = executed.count_results(history);
         let features = Feature::VARIANTS.iter().filter(|it| features::has_occurred(**it, history, &succeeded));
         let mut aspects: BTreeSet<Aspect> = features.copied().map(Aspect::Feature).collect();

@@ -126,7 +126,9 @@ operations! {
     Operate(Op::ChangeRelease { .. }) => "change release";
     Operate(Op::CreateTopic { .. }) => "create topic";
     Operate(Op::DeleteTopic { .. }) => "delete topic";
-    Operate(Op::Subscribe { .. }) => "subscribe";
+    Operate(Op::SetSubscription { when_full: None, .. }) => "subscribe";
+    Operate(Op::SetSubscription { when_full: Some(_), .. }) => "subscribe with a policy";
+    Operate(Op::Subscribe { .. }) => "subscribe as in 0.4";
     Operate(Op::Unsubscribe { .. }) => "unsubscribe";
     Operate(Op::SetRetention { .. }) => "set retention";
     Operate(Op::MoveCursor { .. }) => "move cursor";
@@ -148,6 +150,7 @@ operations! {
     Operate(Op::Access(Change::ImportUser { .. })) => "import user";
     Operate(Op::Access(Change::ImportPassword { .. })) => "import password";
     Operate(Op::Access(Change::UpdateUser { .. })) => "update user";
+    Operate(Op::Access(Change::DeleteUser { also, .. })) if also.objects => "delete user with its objects";
     Operate(Op::Access(Change::DeleteUser { .. })) => "delete user";
     Operate(Op::Access(Change::CreateRole { .. })) => "create role";
     Operate(Op::Access(Change::UpdateRole { .. })) => "update role";

@@ -105,7 +105,7 @@ pub enum Feature {
 pub enum Topology {
     /// A queue with few attempts, results and a dead-letter queue.
     JobQueue,
-    /// A topic that feeds two queues. One holds publishers back when it is full, and the other skips messages.
+    /// A topic that feeds two queues. One is small, and mostly skips messages when it is full. Otherwise it rejects publishes.
     Telemetry,
     /// An AMQP queue whose rejected messages wait in a queue with a TTL, and then return.
     RetryLoop,

@@ -268,7 +268,7 @@ impl Plan {
             idempotency_window_ms: mix.idempotency_window_ms,
             storage_bytes: None,
             // Some runs have limits that a few messages reach.
-            offline_session_bytes: [2 << 10, 16 << 10, 64 << 20, 64 << 20][self.seed as usize % 4],
+            offline_session_bytes: [2 << 10, 16 << 10, 64 << 20, u64::MAX][self.seed as usize % 4],
             offline_bytes: [3 << 10, 1 << 30, 1 << 30][self.seed as usize % 3],
             ..Quotas::default()
         }

@@ -447,11 +447,11 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// The number of messages in all inboxes and queues, according to the model.
+    /// The number of messages in all inboxes and queues, according to the model. Held copies count, so that their release does not raise it.
     fn backlog(&self) -> usize {
         self.journal.last_applied().map_or(0, |applied| {
             let consumed = applied.state.destinations.values().filter(|it| it.role != restante_model::Role::Topic);
-            consumed.map(|it| it.messages.count() as usize).sum()
+            consumed.map(|it| it.messages.count() as usize).sum::<usize>() + applied.state.held_copies.size()
         })
     }
 

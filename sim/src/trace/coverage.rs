@@ -29,6 +29,8 @@ pub struct Probe {
 
 /// The kind of the events that [`restante_runtime::probe()`] makes.
 const PROBE_KIND: &str = "probe";
+/// The kind of the events about held copies. They are derived from the ledger after a run, and are not in its trace.
+pub(crate) const HELD_KIND: &str = "held_copy";
 
 /// A probe that the product code reports itself.
 const fn explicit(probe: Explicit) -> Probe {
@@ -138,6 +140,11 @@ const LISTED: &[Probe] = &[
     explicit(Explicit::DeliveryReceiptIssued),
     explicit(Explicit::MessageExpired),
     explicit(Explicit::MessageDelayed),
+    // Suspended routes and gaps.
+    inferred("CopyHeld", HELD_KIND, "held").rare(),
+    inferred("HeldCopyReleased", HELD_KIND, "released").rare(),
+    inferred("HeldCopyEndedAsGap", HELD_KIND, "gap").rare(),
+    inferred("GapReported", "client.received", r#""missed":1"#).rare(),
     // Unique jobs, dependencies and bulk actions.
     inferred("JobMerged", "client.returned", r#""Merged""#).rare(),
     inferred("JobReplaced", "client.returned", r#""Replaced""#).rare(),

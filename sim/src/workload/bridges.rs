@@ -154,7 +154,9 @@ impl Route {
         let subscriber = Address::Queue(queue.clone());
         let operations = match find(model, self.destination(), Role::Queue, &queue) {
             None => {
-                let subscribe = |filter| Operation::Subscribe { subscriber, filter, when_full: WhenFull::Reject };
+                // The policy is stated, because a queue skips by default while the cluster is at feature level 4.
+                let when_full = Some(WhenFull::Reject);
+                let subscribe = |filter| Operation::SetSubscription { subscriber, filter, when_full };
                 [Operation::CreateQueue { queue, settings }].into_iter().chain(filter.map(subscribe)).collect()
             }
             Some(sink) if max_bytes.is_some() && !sink.messages.is_empty() => vec![Operation::Purge(subscriber)],

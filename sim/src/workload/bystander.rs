@@ -101,7 +101,9 @@ impl Task {
         for operation in application_setup(setting.shares) {
             self.insist(&application, Action::Operate(operation)).await;
         }
-        if let Some(operation) = subscription(setting.shares, NEIGHBOUR) {
+        // The default policy makes publishers wait only for an owner who may manage the topic, so it must be as harmless as a skip.
+        let when_full = self.rng.random_bool(0.25).then_some(WhenFull::Skip);
+        if let Some(operation) = subscription(setting.shares, NEIGHBOUR, when_full) {
             self.insist(&neighbour, Action::Operate(operation)).await;
         }
         if setting.trouble != Trouble::Full && setting.shares != Shared::Worker {
@@ -259,16 +261,16 @@ fn application_setup(shares: Shared) -> Vec<Operation> {
         let arguments = [("x-message-ttl", number(DELAY_MS)), ("x-dead-letter-exchange", text(""))];
         operations.extend([declare_queue(SHARED, arguments), bind(SHARED, "", SHARED)]);
     }
-    operations.extend(subscription(shares, WORK));
+    operations.extend(subscription(shares, WORK, None));
     operations
 }
 
-/// The operation that binds `queue` to the shared exchange, or subscribes it to the shared topic.
-fn subscription(shares: Shared, queue: &str) -> Option<Operation> {
+/// The operation that binds `queue` to the shared exchange, or subscribes it to the shared topic with the policy `when_full`.
+fn subscription(shares: Shared, queue: &str, when_full: Option<WhenFull>) -> Option<Operation> {
     let subscriber = Address::Queue(name(queue));
     match shares {
         Shared::Exchange => Some(bind(SHARED, "", queue)),
-        Shared::Topic => Some(Operation::Subscribe { subscriber, filter: name(SHARED), when_full: WhenFull::Skip }),
+        Shared::Topic => Some(Operation::SetSubscription { subscriber, filter: name(SHARED), when_full }),
         Shared::DelayQueue | Shared::Worker => None,
     }
 }

@@ -13,6 +13,7 @@ mod bridges;
 mod bystander;
 mod connection;
 mod consumer;
+mod dormancy;
 mod draw;
 mod operations;
 mod probes;

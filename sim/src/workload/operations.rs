@@ -24,6 +24,8 @@ const DRAWS_MAX: usize = 20;
 const POLLS_DURING_CHANGE: usize = 3;
 /// The share of the operations that the administrator makes.
 const ADMIN_SHARE: f64 = 0.12;
+/// The share of the operations that try to suspend a route of their user. Each closes all connections of that user.
+const SUSPENSION_SHARE: f64 = 0.03;
 /// The most sends in one flow.
 const FLOW_SENDS_MAX: usize = 8;
 
@@ -69,6 +71,9 @@ impl Task {
             && self.uses(Feature::Dependencies, 0.1)
             && self.send_flow(&connection).await.is_some()
         {
+            return Some(());
+        }
+        if self.uses(Feature::AccessChanges, SUSPENSION_SHARE) && self.suspend_own_route(&connection).await.is_some() {
             return Some(());
         }
         let action = (0..DRAWS_MAX).find_map(|_| self.draw_action(&connection)).filter(|_| self.is_in_faults())?;
@@ -305,7 +310,9 @@ fn query_after(action: &Action) -> Option<Query> {
             Operation::ChangeJobs(change) => {
                 Query::JobDetails(JobRef { id: *change.jobs.first()?, queue: change.queue })
             }
-            Operation::Subscribe { subscriber, .. } => Query::Subscriptions { of: subscriber, after: None, limit: 100 },
+            Operation::SetSubscription { subscriber, .. } | Operation::Subscribe { subscriber, .. } => {
+                Query::Subscriptions { of: subscriber, after: None, limit: 100 }
+            }
             Operation::CancelJob { queue, job: id } | Operation::RunNow { queue, job: Some(id) } => {
                 Query::Job { queue, id }
             }

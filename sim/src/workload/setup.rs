@@ -126,7 +126,11 @@ fn schedule(draw: &mut Draw<'_>, to: Address) -> Option<Action> {
 /// The `steps` that create a subscriber, often followed by a subscription.
 fn subscribed(draw: &mut Draw<'_>, mut steps: Vec<Operation>, subscriber: Address) -> Vec<Action> {
     if draw.plan.has(Feature::Topics) && draw.rng.random() {
-        steps.push(Operation::Subscribe { subscriber, filter: draw.filter(), when_full: draw.when_full() });
+        steps.push(Operation::SetSubscription {
+            subscriber,
+            filter: draw.filter(),
+            when_full: draw.stated_when_full(),
+        });
     }
     steps.into_iter().map(Action::Operate).collect()
 }

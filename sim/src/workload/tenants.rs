@@ -19,7 +19,7 @@ use restante_proto::messaging::sharing::{Address, LastValue, Recipients, WhenFul
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::request::operation::Operation;
 use restante_proto::request::query::Query;
-use restante_proto::security::access::{AccessChange, NamespaceQuota};
+use restante_proto::security::access::{AccessChange, AlsoDeleted, NamespaceQuota};
 use restante_proto::security::auth::{Credentials, DEFAULT_NAMESPACE};
 use restante_proto::security::permission::{self, Permission};
 use restante_proto::{Name, limits};
@@ -155,7 +155,11 @@ impl Task {
             (Feature::Queues, Operation::CreateQueue { queue: name("routed"), settings: route }),
             (
                 Feature::Topics,
-                Operation::Subscribe { subscriber: backlog.clone(), filter: object(), when_full: WhenFull::Skip },
+                Operation::SetSubscription {
+                    subscriber: backlog.clone(),
+                    filter: object(),
+                    when_full: Some(WhenFull::Skip),
+                },
             ),
             (Feature::Retention, Operation::SetRetention { topic: object(), retention: Some(Retention::default()) }),
             (Feature::Retention, Operation::MoveCursor { topic: object(), name: object(), to: Start::Earliest }),
@@ -218,7 +222,8 @@ impl Task {
         let usage = |query| Action::Query { query: Query::Usage(query), wait_ms: 0 };
         self.insist(&admin, usage(UsageQuery::Accounts { after: None, limit: 100 })).await;
         if is_user && self.plan().has(Feature::AccessChanges) {
-            self.change_access(&admin, AccessChange::DeleteUser { user: name(GREEDY) }).await;
+            let also = AlsoDeleted { objects: true, delayed_messages: self.rng.random() };
+            self.change_access(&admin, AccessChange::DeleteUser { user: name(GREEDY), also }).await;
         }
         if !with_contents {
             for resource in Resource::ALL.into_iter().filter(|kind| kind.is_deletable()) {

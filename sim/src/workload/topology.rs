@@ -34,16 +34,16 @@ pub(super) fn operations(topology: Topology, draw: &mut Draw<'_>) -> Vec<Operati
         }
         Topology::Telemetry => {
             let topic = draw.swarm.topics[0].clone();
-            let subscribe = |queue, when_full| Operation::Subscribe {
+            let subscribe = |queue, when_full| Operation::SetSubscription {
                 subscriber: Address::Queue(name(queue)),
                 filter: topic.clone(),
                 when_full,
             };
             vec![
                 create_queue(work, Vec::new()),
-                subscribe(work, WhenFull::Reject),
+                subscribe(work, None),
                 create_queue(last, vec![QueueSetting::MaxMessages(Some(draw.rng.random_range(1..=8)))]),
-                subscribe(last, WhenFull::Skip),
+                subscribe(last, draw.rng.random_bool(0.7).then_some(WhenFull::Skip)),
             ]
         }
         Topology::RetryLoop => vec![

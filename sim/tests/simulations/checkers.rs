@@ -140,6 +140,12 @@ fn delivery_has_the_content_and_marks_of_the_model() {
 }
 
 #[test]
+fn delivery_reports_the_gap_of_the_model() {
+    let gap = json!({ "history": { "missed": 999 } });
+    rejects!("a delivery misstates a gap", received, Received::Message(_, it) => it.metadata = Known::partly(gap.clone()));
+}
+
+#[test]
 fn consumer_gets_only_what_it_holds() {
     rejects!("a consumer got a message twice", received, Received::Message(DeliveryId::Offset { offset, .. }, _) => offset.0 -= 1);
     rejects!("a consumer got a message that", received, Received::Message(DeliveryId::Offset { offset, .. }, _) => offset.0 += 999);

@@ -24,7 +24,6 @@ const UNREACHABLE_PROBES: &[(&str, &str)] = &[
     ("AbandonedReplyInboxRemoved", "needs an hour of elapsed time"),
     ("HttpBatchRemainderResent", "needs more inboxes than one entry may reach"),
     ("SnapshotOfUnreadableCheckpoint", "a damaged leader hands over before a follower asks it for a snapshot"),
-    ("CommandAboveFeatureLevel", "no command needs a level above the oldest that is served"),
 ];
 
 #[test]

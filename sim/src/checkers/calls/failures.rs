@@ -18,7 +18,7 @@ use restante_proto::security::auth::{Actor, TokenHash};
 use restante_proto::wire::frame;
 use restante_proto::{ErrorCode, ExceededQuota, Id, Sequence, limits};
 
-use super::links::{commands_of, is_command_of};
+use super::links::{commands_of, is_command_of, may_exceed_level};
 use crate::checkers::audit::{Audit, Checked, Moment, Record, ensure};
 use crate::checkers::log::Logged;
 use crate::checkers::messages::deliveries::topics::is_skippable;
@@ -99,7 +99,12 @@ fn agrees(seen: &Known<ErrorCode>, error: &ErrorCode) -> bool {
 }
 
 /// The error that an operation would get in `state`.
-fn error_of(state: &Model, actor: &Actor, operation: Operation) -> Option<ErrorCode> {
+fn error_of(state: &Model, actor: &Actor, mut operation: Operation) -> Option<ErrorCode> {
+    if let Some(previous) = operation.in_previous_release()
+        && state.feature_level < operation.clone().command(0).feature_level()
+    {
+        operation = previous;
+    }
     state.dry_run(actor, &frame::encode(&operation.command(0)))?.into_iter().find_map(|event| match event {
         Event::Responded { result, .. } => result.err(),
         _ => None,
@@ -252,8 +257,18 @@ impl Case<'_, '_> {
             || (code.may_be("NoSuchMessage") && self.is_settled())
             || (code.may_be("NoSuchServer") && self.names_unknown_server())
             || (code.may_be("ReservedName") && self.requests_as_bridge())
+            || (code.may_be("FeatureLevel") && self.is_too_new())
             || (code.may_be("TooManyBackups") && self.has_rival())
             || (TEMPORARY.iter().any(|name| code.may_be(name)) && self.may_be_unanswered())
+    }
+
+    /// Whether the feature level may be too low for the call's operation, and nothing sends an older form instead. The client library and
+    /// the HTTP API do, if there is one.
+    fn is_too_new(&self) -> bool {
+        let Self { audit, record, .. } = *self;
+        let Action::Operate(operation) = record.action else { return false };
+        may_exceed_level(audit, record, operation)
+            && (record.protocol() == Protocol::Native || operation.in_previous_release().is_none())
     }
 
     /// How gates have refused or ended the call's login. A connection repeats the error with which it has ended.

@@ -111,7 +111,7 @@ pub(in crate::checkers) fn is_command_of(audit: &Audit<'_>, record: &Record<'_>,
         && has_request_id_of(audit, record, logged)
         && match (record.action, logged.operation()) {
             (Action::Operate(asked), Some(applied)) => {
-                (is_same_operation(record, asked, applied) && !restarts_deletion(audit, record, logged))
+                (is_same_operation(audit, record, asked, applied) && !restarts_deletion(audit, record, logged))
                     || continues_deletion(audit, record, logged)
                     || continues_redrive(audit, record, logged)
                     || continues_change(audit, record, logged)
@@ -195,7 +195,15 @@ fn continues_change(audit: &Audit<'_>, record: &Record<'_>, logged: &Logged<'_>)
         && earlier_steps(audit, record, logged).any(|it| it.remaining_change().as_ref() == Some(&**change))
 }
 
-fn is_same_operation(record: &Record<'_>, asked: &Operation, applied: &Operation) -> bool {
+/// Whether the server that has taken the call of `record` may have been at a feature level too low for `operation`.
+pub(super) fn may_exceed_level(audit: &Audit<'_>, record: &Record<'_>, operation: &Operation) -> bool {
+    let required = operation.clone().command(0).feature_level();
+    // A server that has restarted or joined can be behind the entries that all have applied.
+    let oldest = if audit.is_disturbed(record, record.start.at, record.end.at) { 0 } else { record.start.everywhere };
+    audit.history.ledger.get(oldest.saturating_sub(1)).is_some_and(|it| it.state.feature_level < required)
+}
+
+fn is_same_operation(audit: &Audit<'_>, record: &Record<'_>, asked: &Operation, applied: &Operation) -> bool {
     use Operation::{AssignServer, Deregister, Redrive, Register};
     match (asked, applied) {
         _ if asked == applied => true,
@@ -204,6 +212,7 @@ fn is_same_operation(record: &Record<'_>, asked: &Operation, applied: &Operation
             (queue, to, from.0.max(1), up_to) == (other, target, first.0.max(1), last)
         }
         _ if record.protocol() == Protocol::Native => false,
+        _ if asked.in_previous_release().as_ref() == Some(applied) => may_exceed_level(audit, record, asked),
         // The server is the one that takes the request, and the registration is looked up first.
         (Register { name, .. }, Register { name: other, .. })
         | (Deregister { name, registration: None }, Deregister { name: other, .. }) => name == other,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use restante_model::{Arrival, Event, Removal};
 use restante_proto::messaging::session;
-use restante_proto::messaging::sharing::Address;
+use restante_proto::messaging::sharing::{Address, Recipients};
 use restante_proto::request::command::MESSAGE_KEY;
 
 use super::sends::outgoing;
@@ -37,7 +37,17 @@ fn is_last_value(audit: &Audit<'_>, consumer: &Record<'_>, seen: &Delivery) -> b
     })
 }
 
-/// No consumer gets a message twice without a mark, and that of an inbox or a topic gets a producer's in order.
+/// The messages that were held for the inbox of `consumer`. Those that took other routes may have overtaken them.
+fn held_messages(audit: &Audit<'_>, consumer: &Record<'_>) -> BTreeSet<Label> {
+    let events = consumer.links.iter().flat_map(|link| audit.log.events_of(link.id));
+    BTreeSet::from_iter(events.filter_map(|(_, event)| match event {
+        Event::Held { message, .. } => Label::of_content(&message.content),
+        _ => None,
+    }))
+}
+
+/// No consumer gets a message twice without a mark, and that of an inbox or a topic gets a producer's in order. A message that was
+/// held keeps its place among the producer's publishes to its topic.
 pub(in crate::checkers) fn check_order(audit: &Audit<'_>) -> Checked {
     let mut sends = BTreeMap::new();
     for record in audit.judged() {
@@ -51,6 +61,7 @@ pub(in crate::checkers) fn check_order(audit: &Audit<'_>) -> Checked {
     for consumer in audit.judged().filter(|it| it.source().is_some_and(|source| !is_fed_by_queue(audit, source))) {
         let mut labels = BTreeSet::new();
         let mut latest = BTreeMap::new();
+        let held = held_messages(audit, consumer);
         for (at, received) in consumer.received().take_while(|(_, it)| !matches!(it, Received::Moved(_))) {
             let Received::Message(_, seen) = received else { continue };
             let sent = Label::of(&seen.payload)
@@ -62,10 +73,12 @@ pub(in crate::checkers) fn check_order(audit: &Audit<'_>) -> Checked {
             ensure(labels.insert(label), || {
                 violation(Guarantee::Deduplicated, "a message arrived twice without a mark")
             })?;
-            if let (Action::Send { from: Sender::Producer(producer), .. }, 0, None) =
+            if let (Action::Send { from: Sender::Producer(producer), to, .. }, 0, None) =
                 (send.action, options.delay_ms, options.deliver_at)
             {
-                let is_ordered = latest.insert(producer, (send.id, index)) < Some((send.id, index));
+                let mut follows = |topic| latest.insert((producer, topic), (send.id, index)) < Some((send.id, index));
+                let is_ordered = (held.contains(label) || follows(None))
+                    && if let Recipients::Topic(topic) = to { follows(Some(topic)) } else { true };
                 ensure(is_ordered, || {
                     violation(Guarantee::Ordered, "the messages of a producer arrived out of order")
                 })?;

@@ -21,7 +21,7 @@ pub(super) fn answer(query: &Query, json: &Value) -> Decoded<Known<Answer>> {
     }
     // The response lacks these fields, for which `translate` has filled in placeholders.
     let hidden: &[&str] = match query {
-        Query::Subscriptions { of: Address::Inbox(_), .. } => &["subscriber_id", "suspended", "owners"],
+        Query::Subscriptions { of: Address::Inbox(_), .. } => &["subscriber_id", "suspended", "owners", "is_stated"],
         Query::Overview(overview) if overview.listing == Listing::Topics => &["id"],
         Query::Routing(_) => &["rejection", "unmatched"],
         _ => &["subscriber_id", "last_seen"],

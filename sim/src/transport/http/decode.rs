@@ -156,7 +156,9 @@ fn history(message: &Value) -> Decoded<Value> {
     // The redelivery mark counts as one earlier delivery, even if the history has none.
     let marked = u32::from(message["redelivered"] == true);
     require(deliveries >= marked, "a redelivery is counted", message)?;
+    let missed = optional(&message["missed"], parse::<u64>)?.unwrap_or(0);
     let may_be_empty = deliveries == marked
+        && missed == 0
         && attempts == 0
         && message["last_error"].is_null()
         && dead_letter.is_none()
@@ -167,6 +169,7 @@ fn history(message: &Value) -> Decoded<Value> {
         "last_error": message["last_error"],
         "dead_letter": dead_letter,
         "is_suspect": message["suspect"],
+        "missed": missed,
     });
     Ok(if may_be_empty { json!({ "$any": [null, history] }) } else { history })
 }

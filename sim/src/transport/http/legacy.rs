@@ -84,9 +84,13 @@ pub(super) async fn share(api: &Api, from: &Name, to: &Name, payload: &[u8]) -> 
 
 pub(super) fn message(message: &Value) -> Decoded<Delivery> {
     let receipt = message.get("receipt").map(|outcome| json!({ "outcome": outcome }));
+    let history = match message.get("missed") {
+        Some(missed) => json!({ "missed": missed }),
+        None => json!({ "$any": [null, { "missed": 0 }] }),
+    };
     let metadata = merge(
         pick(message, "offset message=message_id from=sender_id producer sequence redelivered topic ttl_ms"),
-        json!({ "timestamp": decode::instant(&message["timestamp"])?, "receipt": receipt }),
+        json!({ "timestamp": decode::instant(&message["timestamp"])?, "receipt": receipt, "history": history }),
     );
     let headers = optional(&message["headers"], parse)?.unwrap_or_default();
     Ok(Delivery {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use restante_proto::job::declaration::ReleaseChange;
 use restante_proto::job::search::JobAction;
 use restante_proto::limits::quota::ClusterQuota;
-use restante_proto::messaging::sharing::{Address, WhenFull};
+use restante_proto::messaging::sharing::Address;
 use restante_proto::messaging::topic;
 use restante_proto::queue::settings::DECLARATIONS;
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, build_id};
@@ -53,7 +53,9 @@ fn cluster_field(quota: &ClusterQuota) -> Field {
         ClusterQuota::ProducerIdleMs(value) => (5, "producer_idle_ms", json!(value)),
         ClusterQuota::IdempotencyWindowMs(value) => (6, "idempotency_window_ms", json!(value)),
         ClusterQuota::StorageBytes(value) => (7, "storage_bytes", json!(value)),
-        ClusterQuota::OfflineSessionBytes(value) => (8, "offline_session_bytes", json!(value)),
+        ClusterQuota::OfflineSessionBytes(value) => {
+            (8, "offline_session_bytes", json!((*value != u64::MAX).then_some(value)))
+        }
         ClusterQuota::OfflineBytes(value) => (9, "offline_bytes", json!(value)),
         ClusterQuota::OfflineWhenFull(value) => (10, "offline_when_full", json!(value)),
         ClusterQuota::OfflineQos0(value) => (11, "offline_qos0", json!(value)),
@@ -176,7 +178,7 @@ pub(super) fn request(operation: &Operation, is_terse: bool) -> Option<Request> 
         PauseSchedule { name, paused: false } => route!("POST /v1/schedules/{schedule}/resume", name),
         RunSchedule { name } => route!("POST /v1/schedules/{schedule}/run", name),
         DeleteSchedule { name } => route!("DELETE /v1/schedules/{schedule}", name),
-        Subscribe { subscriber, filter, when_full } => match subscriber {
+        SetSubscription { subscriber, filter, when_full } => match subscriber {
             Address::Inbox(name) if is_terse && topic::is_topic(filter) => {
                 route!("PUT /v1/topics/{topic}/subscribers/{name}", filter, name)
             }
@@ -184,7 +186,7 @@ pub(super) fn request(operation: &Operation, is_terse: bool) -> Option<Request> 
             Address::Queue(queue) => route!("PUT /v1/queues/{queue}/subscriptions/{filter}", queue, filter),
             Address::Topic(_) | Address::Broadcast => return None,
         }
-        .query(json!({ "when_full": (*when_full != WhenFull::Skip || !is_terse).then_some(when_full) })),
+        .query(json!({ "when_full": when_full })),
         Unsubscribe { subscriber, filter } => match subscriber {
             Address::Inbox(name) if is_terse && topic::is_topic(filter) => {
                 route!("DELETE /v1/topics/{topic}/subscribers/{name}", filter, name)
@@ -233,6 +235,7 @@ pub(super) fn request(operation: &Operation, is_terse: bool) -> Option<Request> 
         Membership(MembershipChange::SetDrained { server, drained }) => drain(server, *drained),
         Resume => route!("POST /v1/resume"),
         Purge(Address::Broadcast)
+        | Subscribe { .. }
         | AssignServer { .. }
         | ReadClock
         | TakeDigest
@@ -273,7 +276,10 @@ fn access_request(change: &AccessChange, is_terse: bool) -> Option<Request> {
         ImportPassword { user, hash } => {
             route!("PUT /v1/users/{user}/password-hash", user).body(json!({ "password_hash": hash }))
         }
-        DeleteUser { user } => route!("DELETE /v1/users/{user}", user),
+        DeleteUser { user, also } => route!("DELETE /v1/users/{user}", user).query(json!({
+            "objects": (also.objects || !is_terse).then_some(also.objects),
+            "delayed_messages": (also.delayed_messages || !is_terse).then_some(also.delayed_messages),
+        })),
         CreateRole { role, permissions } => {
             route!("POST /v1/roles").body(json!({ "name": role, "permissions": permissions }))
         }

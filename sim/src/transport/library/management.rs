@@ -7,12 +7,12 @@ use restante_client::{Client, Delivery, Error, QueueOptions, RetentionOptions, R
 use restante_proto::job::search::JobAction;
 use restante_proto::limits::usage::{UsageAnswer, UsageQuery};
 use restante_proto::messaging::retention::{Bookmark, Retention};
-use restante_proto::messaging::sharing::{Address, WhenFull};
+use restante_proto::messaging::sharing::Address;
 use restante_proto::monitoring::explanation::WhySubject;
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::request::query::{Answer, Page, Query, Scheduled};
-use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery, ListChange};
+use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery, AlsoDeleted, ListChange};
 use restante_proto::security::permission::Permission;
 use restante_proto::{ErrorCode, Name, Offset, limits};
 use serde_json::json;
@@ -95,13 +95,11 @@ async fn change(client: &Client, operation: Operation) -> Result<Outcome, Error>
             [QueueSetting::Paused(false)] => client.queue(&queue).resume().await,
             _ => client.queue(&queue).update(queue_options(settings)).await,
         },
-        Subscribe { subscriber: Inbox(name), filter, when_full: WhenFull::Skip } => {
-            client.subscribe(&name, &filter).await
-        }
-        Subscribe { subscriber: Inbox(name), filter, when_full } => {
+        SetSubscription { subscriber: Inbox(name), filter, when_full: None } => client.subscribe(&name, &filter).await,
+        SetSubscription { subscriber: Inbox(name), filter, when_full: Some(when_full) } => {
             client.subscribe_with(&name, &filter, when_full).await
         }
-        Subscribe { subscriber: Queue(name), filter, when_full } => {
+        SetSubscription { subscriber: Queue(name), filter, when_full } => {
             client.queue(&name).subscribe(&filter, when_full).await
         }
         Unsubscribe { subscriber: Inbox(name), filter } => client.unsubscribe(&name, &filter).await,
@@ -153,7 +151,8 @@ async fn change_access(client: &Client, change: AccessChange) -> Result<(), Erro
             ListChange::Remove(roles) => access.remove_roles(&user, &strs(&roles)).await,
         },
         UpdateUser { user, roles: None, disabled: Some(disabled) } => access.set_disabled(&user, disabled).await,
-        DeleteUser { user } => access.delete_user(&user).await,
+        DeleteUser { user, also } if also == AlsoDeleted::default() => access.delete_user(&user).await,
+        DeleteUser { user, also } => access.delete_user_with(&user, also).await,
         CreateRole { role, permissions } => access.create_role(&role, &strs(&texts(permissions))).await,
         UpdateRole { role, permissions } => match permissions {
             ListChange::Replace(list) => access.set_permissions(&role, &strs(&texts(list))).await,

@@ -67,6 +67,11 @@ pub(super) fn delivery(delivery: &client::Delivery) -> Delivery {
     };
     let counts = (delivery.delivery_count(), delivery.attempt());
     assert_eq!(counts, (metadata.delivery_count(), metadata.attempt()), "the counts follow from {metadata:?}");
+    assert_eq!(
+        delivery.missed(),
+        metadata.history.as_ref().map_or(0, |it| it.missed),
+        "the gap is that of {metadata:?}"
+    );
     Delivery {
         metadata: Known::exactly(&metadata),
         headers: Some(delivery.headers.clone()),

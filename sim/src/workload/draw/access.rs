@@ -4,7 +4,9 @@ use restante_broker::hash_token;
 use restante_model::Namespace;
 use restante_proto::Name;
 use restante_proto::request::samples::PASSWORD_HASHES;
-use restante_proto::security::access::{ADMIN, APP, AccessChange, ListChange, MONITOR, NamespaceQuota, TokenKind};
+use restante_proto::security::access::{
+    ADMIN, APP, AccessChange, AlsoDeleted, ListChange, MONITOR, NamespaceQuota, TokenKind,
+};
 use restante_proto::security::auth::{Credentials, DEFAULT_NAMESPACE, Secret, TokenHash, TokenId};
 use restante_proto::security::ownership::SharedObject;
 use restante_proto::security::permission::{self, Kind, Permission};
@@ -77,7 +79,10 @@ impl<'a> Draw<'a> {
                 hash: self.password_hash(),
             },
             5 * changes => ImportPassword { user, hash: self.password_hash() },
-            2 * changes => DeleteUser { user },
+            3 * changes => DeleteUser {
+                user,
+                also: AlsoDeleted { objects: self.chance(0.5), delayed_messages: self.chance(0.3) },
+            },
             changes * if grants.is_some() { 1 } else { 30 } => CreateRole { role, permissions: self.permissions() },
             20 * changes => UpdateRole {
                 role,

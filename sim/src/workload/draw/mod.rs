@@ -24,6 +24,7 @@ macro_rules! variant {
 
 mod access;
 mod actions;
+mod dormancy;
 mod forgeries;
 mod incidents;
 mod jobs;
@@ -45,6 +46,7 @@ use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use restante_model::Model;
 use restante_proto::{NamespaceId, Timestamp};
 
+pub(super) use self::dormancy::{Comeback, OwnedRoute};
 pub(super) use self::routing::{DECLARED_QUEUES, EXCHANGES};
 use super::swarm::Swarm;
 use crate::history::{Action, Call, History, Observation};

@@ -95,7 +95,12 @@ impl Draw<'_> {
             3 * schedules => DeleteSchedule { name: schedule },
             10 * self.on(Feature::Releases) => AnnounceRelease(self.announcement()),
             30 * self.on(Feature::Releases) => ChangeRelease { release: self.release(), change: self.release_change() },
-            12 * self.on(Topics) => Subscribe {
+            12 * self.on(Topics) => SetSubscription {
+                subscriber: self.subscriber(),
+                filter: self.filter(),
+                when_full: self.stated_when_full(),
+            },
+            3 * self.on(Topics) => Subscribe {
                 subscriber: self.subscriber(),
                 filter: self.filter(),
                 when_full: self.when_full(),
@@ -173,7 +178,12 @@ impl Draw<'_> {
         (to, delayed.stored.message.id)
     }
 
-    pub(in crate::workload) fn when_full(&mut self) -> WhenFull {
+    /// Most subscriptions state no policy.
+    pub(in crate::workload) fn stated_when_full(&mut self) -> Option<WhenFull> {
+        self.maybe(0.4, Self::when_full)
+    }
+
+    fn when_full(&mut self) -> WhenFull {
         variant!(self, WhenFull { 1 => Reject, 2 => Skip, })
     }
 
@@ -322,7 +332,7 @@ impl Draw<'_> {
             // A producer must outlast the time between its opening and its first send.
             1 => ProducerIdleMs(self.millis() + self.plan.round_trip().as_millis() as u64),
             3 => StorageBytes(self.maybe(0.7, |it| it.storage_limit(None))),
-            self.on(crate::plan::Feature::LastValues) => OfflineSessionBytes(self.byte_limit()),
+            self.on(crate::plan::Feature::LastValues) => OfflineSessionBytes(self.maybe(0.8, Self::byte_limit).unwrap_or(u64::MAX)),
             self.on(crate::plan::Feature::LastValues) => OfflineBytes(2 * self.byte_limit()),
             self.on(crate::plan::Feature::LastValues) => OfflineWhenFull(self.when_full()),
             self.on(crate::plan::Feature::LastValues) => OfflineQos0(self.chance(0.7)),

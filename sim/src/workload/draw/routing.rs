@@ -14,7 +14,7 @@ use restante_proto::routing::{
 };
 use restante_proto::routing::{TOPIC_EXCHANGE, WHEN_FULL};
 use restante_proto::security::auth::Actor;
-use restante_proto::{Id, Name};
+use restante_proto::{Id, Name, Sequence};
 
 use super::Draw;
 use crate::history::{Message, amqp};
@@ -99,6 +99,8 @@ impl Draw<'_> {
             operator => OpenConnection { server: self.server(), label: Default::default() },
             3 * operator => CloseConnection(self.any(self.model.connections.keys().copied()).unwrap_or(Id(1))),
             operator => CancelConsumer(self.any(self.model.consumers.keys().copied()).unwrap_or(Id(1))),
+            // An AMQP client has no method for it. Its server announces the acks that wait behind blocked publishes.
+            operator => AnnounceAcks { up_to: Sequence(1), acks: Vec::new() },
             6 => DeclareExchange { name: name(exchange), declaration: self.exchange_declaration(exchange) },
             deletion => DeleteExchange { name: name(exchange), if_unused: self.chance(0.5) },
             if self.model.bindings.size() < 6 { 40 } else { 14 } => Bind(self.binding(connection, 0.15)),

@@ -1,4 +1,4 @@
-//! P1 to P4, P7 and P9 for consumers: each receives what the model holds for it, in order and without delay.
+//! P1 to P4, P7, P9 and P12 for consumers: each receives what the model holds for it, in order and without delay, and learns of gaps.
 
 mod inboxes;
 pub(in crate::checkers) mod presence;
@@ -108,6 +108,15 @@ impl Arrival<'_, '_> {
     /// Compares it with the model's copy, which the consumer could first be given in the state `since`.
     fn check_copy(self, stored: &Stored, metadata: client::Delivery, since: usize) -> Checked {
         let Self { audit, record, at, seen } = self;
+        // Some protocols show no history, and so no gap.
+        if let Some(history) = seen.metadata.pattern().get("history") {
+            let told = history["missed"].as_u64().unwrap_or(0);
+            let missed = metadata.history.as_ref().map_or(0, |it| it.missed);
+            ensure(told == missed, || {
+                self.violation(Guarantee::Kept, "a delivery misstates a gap")
+                    .answers(format!("{missed} missed"), format!("{told} missed"))
+            })?;
+        }
         ensure(shows(record, seen, metadata.clone(), &stored.message.content), || {
             let (headers, payload) = decode_content(&stored.message.content).unwrap_or_default();
             let expected = Delivery { metadata: Known::exactly(&metadata), headers: Some(headers), payload };
