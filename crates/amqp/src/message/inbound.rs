@@ -7,7 +7,7 @@ use restante_proto::routing::headers::{BASE64, COPY_KEY, EXCHANGE, ROUTING_KEY, 
 use restante_proto::wire::frame;
 use restante_proto::{Name, limits};
 
-use super::layout::{BCC, CC, EXPIRATION, PROPERTIES, REPLY_TO, SHORT, USER_ID, flag};
+use super::layout::{BCC, CC, EXPIRATION, MISSED_COUNT, PROPERTIES, REPLY_TO, SHORT, USER_ID, flag};
 use crate::codec::{PUBLISH, malformed};
 use crate::failure::{Code, Failure};
 use crate::field::{Field, Reader};
@@ -146,7 +146,7 @@ impl HeaderWriter<'_> {
                     self.has_copies = true;
                 }
             }
-            if name != BCC {
+            if !matches!(name, BCC | MISSED_COUNT) {
                 self.add(&header_name(name), field);
                 letters.push(field.stored_letter().into());
             }

@@ -34,6 +34,9 @@ pub(super) const USER_ID: usize = 11;
 pub(super) const CC: &str = "CC";
 pub(super) const BCC: &str = "BCC";
 
+/// The table entry with the size of a gap. It concerns one delivery, so a publisher's entry of this name is dropped.
+pub(super) const MISSED_COUNT: &str = "x-missed-count";
+
 /// The flag of the property at `position`.
 pub(super) fn flag(position: usize) -> u16 {
     0x8000 >> position

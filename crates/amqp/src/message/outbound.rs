@@ -7,7 +7,7 @@ use restante_proto::queue::History;
 use restante_proto::routing::headers::{self, BASE64, EXCHANGE, ROUTING_KEY, entry_name};
 use restante_proto::routing::{Death, Rerouted, TOPIC_EXCHANGE};
 
-use super::layout::{CC, EXPIRATION, PROPERTIES, SHORT, TABLE, flag};
+use super::layout::{CC, EXPIRATION, MISSED_COUNT, PROPERTIES, SHORT, TABLE, flag};
 use crate::codec::Encoder;
 use crate::failure::Code;
 use crate::field::{Field, put_short, put_short_bytes, put_sized, put_text};
@@ -100,6 +100,8 @@ struct View<'a> {
     /// The expiration of a message from another protocol, which has no such property.
     ttl_ms: Option<u64>,
     delivery_count: u32,
+    /// The size of the gap that it reports.
+    missed: u64,
 }
 
 impl<'a> View<'a> {
@@ -141,7 +143,8 @@ impl<'a> View<'a> {
             let has_moved = view.rerouted.is_some() || history.dead_letter.is_some();
             view.delivery_count = if has_moved { history.attempts } else { history.deliveries };
         }
-        if has_entries || view.rerouted.is_some() || view.delivery_count > 0 {
+        view.missed = message.history.map_or(0, |history| history.missed);
+        if has_entries || view.rerouted.is_some() || view.delivery_count > 0 || view.missed > 0 {
             view.properties[TABLE].get_or_insert_default();
         }
         view
@@ -194,12 +197,16 @@ impl<'a> View<'a> {
         if self.delivery_count > 0 {
             put_entry(output, DELIVERY_COUNT, b'l', &u64::from(self.delivery_count).to_be_bytes());
         }
+        if self.missed > 0 {
+            put_entry(output, MISSED_COUNT, b'l', &i64::try_from(self.missed).unwrap_or(i64::MAX).to_be_bytes());
+        }
     }
 
     /// Whether the publisher's table entry `name` gives way to what has happened since.
     fn replaces(&self, name: &str) -> bool {
         match (name, self.rerouted) {
             (DELIVERY_COUNT, _) => self.delivery_count > 0,
+            (MISSED_COUNT, _) => true,
             (_, None) => false,
             (CC, Some(rerouted)) => !rerouted.has_copies,
             (_, Some(_)) => name == DEATHS || FIRST_DEATH.contains(&name) || LAST_DEATH.contains(&name),

@@ -173,6 +173,22 @@ fn expiration_is_a_ttl() {
     assert!(["", "-1", "1.5", "315360000001"].iter().all(|it| ttl(it).unwrap_err().code == Code::PreconditionFailed));
 }
 
+#[test]
+fn gap_is_reported_with_its_own_delivery_only() {
+    let gap = History { missed: 7, ..History::default() };
+    let (_, plain) = publish("", &[0, 0]).unwrap();
+    let (_, received) = deliver(&plain, Some(&gap));
+    assert_eq!(received, with_headers(&[("x-missed-count", vec![b'l', 0, 0, 0, 0, 0, 0, 0, 7])]));
+
+    let (_, forwarded) = publish("", &received).unwrap();
+    assert!(headers::table(&forwarded).is_empty());
+    let from_other_protocol = encode_content(&vec![("x-missed-count".to_owned(), "3".to_owned())], b"body");
+    for content in [&forwarded[..], &from_other_protocol[..]] {
+        assert_eq!(deliver(content, None).1, with_headers(&[]));
+        assert_eq!(deliver(content, Some(&gap)).1, received);
+    }
+}
+
 /// As recorded from RabbitMQ 4.2.5: a dead letter loses its expiration, and a republished `x-death` starts again.
 #[test]
 fn dead_letter_has_its_deaths_and_no_blind_copies() {
