@@ -156,6 +156,19 @@ pub fn decode(input: &[u8], frame_max: u32) -> Result<Option<Decoded<'_>>, Failu
     Ok(Some(Decoded { channel, frame, bytes: payload.len() + OVERHEAD }))
 }
 
+/// Whether the frame that starts with `input` is a `basic.ack`, a `basic.reject`, a `basic.nack` or a heartbeat, as far as it has arrived.
+pub(crate) fn may_be_settlement_or_heartbeat(input: &[u8]) -> bool {
+    /// The type, the channel and the size of a frame, with the class and method ids.
+    const METHOD_HEAD_BYTES: usize = 11;
+    match input {
+        [] | [FRAME_HEARTBEAT, _, _, 0, 0, 0, 0, ..] => true,
+        // Each of the three has 13 bytes.
+        [FRAME_METHOD, _, _, 0, 0, 0, 13, 0, 60, 0, 80 | 90 | 120, ..] => true,
+        [FRAME_METHOD | FRAME_HEARTBEAT, ..] => input.len() < METHOD_HEAD_BYTES,
+        _ => false,
+    }
+}
+
 fn decode_method(payload: &[u8]) -> Result<Frame<'_>, Failure> {
     let mut fields = Reader(payload);
     let method = fields.u16().zip(fields.u16()).unwrap_or_default();

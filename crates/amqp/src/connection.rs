@@ -14,7 +14,7 @@ use restante_broker::{BoundConnection, Broker, InputPermit, OutputPermits, Permi
 use restante_proto::routing::{RoutingAnswer, RoutingError, RoutingOutcome, RoutingQuery};
 use restante_proto::{ErrorCode, Name};
 use restante_runtime as runtime;
-use restante_runtime::{BoxFuture, Connection, Instant};
+use restante_runtime::{BoxFuture, Connection, Instant, Probe};
 
 use crate::codec::{self, Frame};
 use crate::failure::{Code, Failure};
@@ -102,6 +102,8 @@ struct Driver<'a> {
     calls: FuturesUnordered<BoxFuture<'a, (u16, Answered)>>,
     /// The wait for room for a message that a quota blocks.
     room: Option<BoxFuture<'a, ()>>,
+    /// The announcement of the acks behind that message. It yields whether it has succeeded.
+    announcing: Option<BoxFuture<'a, bool>>,
     /// What the pipeline was last told about lingering acks.
     lingers_acks: bool,
     input_permit: InputPermit<'a>,
@@ -127,6 +129,7 @@ impl<'a> Driver<'a> {
             submitter: Submitter::new(accepted.connection.pipeline()),
             calls: FuturesUnordered::new(),
             room: None,
+            announcing: None,
             lingers_acks: false,
             input_permit: InputPermit::new(accepted.caller.broker()),
             output_permits: OutputPermits::default(),
@@ -155,7 +158,7 @@ impl<'a> Driver<'a> {
             let pulls = self.session.wants_deliveries() && !self.is_output_broken;
             let Some(may_have_events) = self.take_events(pulls, now) else { return };
             self.session.on_input(&mut input.bytes, share);
-            let has_taken_all = self.session.wants_input(share);
+            let has_taken_all = self.session.wants_input(&input.bytes, share);
             self.session.check_timeouts(now, |queue| self.accepted.connection.consumer_timeout_ms(queue));
             self.session.advance(now);
             self.submit();
@@ -163,13 +166,17 @@ impl<'a> Driver<'a> {
             for failure in self.session.take_failures() {
                 broker.report_amqp(Closed::Channel, failure.code as u16, self.peer, &failure.reason);
             }
+            if let Some(reason) = self.session.take_reason_for_waiting_acks() {
+                self.accepted.connection.report_waiting_acks(reason);
+            }
             if self.session.is_drained() || self.has_drain_failed(now) {
                 break;
             }
             let reads = self.may_read(input, share, has_taken_all);
             let deadline = self.check_timers(now, reads, input);
             let writes = !self.is_output_broken && (output.needs_flush || !self.session.output().is_empty());
-            let has_more = (pulls && may_have_events) || (!has_taken_all && self.session.wants_input(share));
+            let has_more =
+                (pulls && may_have_events) || (!has_taken_all && self.session.wants_input(&input.bytes, share));
             // Moving a timer is costly, so one that fires too early is left alone.
             if let Some(deadline) = deadline.filter(|at| *at < fires_at || fires_at <= now) {
                 fires_at = deadline;
@@ -183,6 +190,7 @@ impl<'a> Driver<'a> {
                 },
                 Some((channel, answered)) = self.calls.next() => self.on_answered(channel, answered),
                 () = finish(&mut self.room) => self.session.on_room(),
+                has_succeeded = finish(&mut self.announcing) => self.session.on_announced(has_succeeded, runtime::now()),
                 () = self.input_permit.granted() => self.last_heard = runtime::now(),
                 written = output.write(self.session.output()), if writes => {
                     self.last_written = runtime::now();
@@ -214,7 +222,7 @@ impl<'a> Driver<'a> {
             }
         }
         // A wait for capacity that is no longer polled would hold up other connections.
-        drop((self.submitter, self.calls, self.room, self.input_permit));
+        drop((self.submitter, self.calls, self.room, self.announcing, self.input_permit));
         // The client may declare its exclusive queues again as soon as it has the last frame.
         let _ = runtime::timeout(CLOSE_TIMEOUT + broker.request_allowance(), self.accepted.connection.close()).await;
     }
@@ -246,6 +254,10 @@ impl<'a> Driver<'a> {
             None => self.room = None,
         }
         self.submitter.submit(self.session.take_acks(), || self.session.take_commands());
+        if let Some(announcement) = self.session.take_announcement() {
+            runtime::probe(Probe::AcksAnnounced);
+            self.announcing = Some(Box::pin(async move { connection.change(announcement).await.is_ok() }));
+        }
         for (channel, call) in self.session.take_calls() {
             let accepted = self.accepted;
             self.calls.push(Box::pin(async move { (channel, execute(accepted, call).await) }));
@@ -356,7 +368,8 @@ async fn execute(accepted: &Accepted, call: Call) -> Answered {
 async fn get(connection: &BoundConnection, queue: Name) -> Answered {
     let Some((mut received, remaining)) = connection.get(&queue).await? else { return Ok((Answer::Done, None)) };
     let Some(message) = received.messages.pop() else { return Ok((Answer::Done, None)) };
-    let is_quorum = message.1.history.is_some() && is_quorum(connection, queue).await.unwrap_or(false);
+    let may_have_count = message.1.history.as_ref().is_some_and(|history| !history.is_only_gap());
+    let is_quorum = may_have_count && is_quorum(connection, queue).await.unwrap_or(false);
     let fetched = Fetched { consumer: received.consumer, message, remaining, is_quorum };
     Ok((Answer::Message(Box::new(fetched)), received.permit))
 }

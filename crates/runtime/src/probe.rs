@@ -341,6 +341,8 @@ probes! {
     BlockedPublisherKeptWaiting,
     /// The local state had room for the message of a blocked publisher.
     BlockedPublisherResumed,
+    /// An AMQP connection announced that acks wait behind its blocked publishes.
+    AcksAnnounced,
     /// A password was verified again, because it had been set while it was being hashed.
     PasswordSetDuringLogin,
     /// A request timed out before its publish ack.

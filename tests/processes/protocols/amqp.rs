@@ -8,8 +8,9 @@ use bytes::{Buf as _, BytesMut};
 use restante_amqp::codec::{self, Decoded, Encoder, FRAME_BYTES_MAX, Frame};
 use restante_amqp::protocol::basic::AMQPMethod as Basic;
 use restante_amqp::protocol::{AMQPClass, basic, channel, confirm, connection, queue};
+use serde_json::json;
 
-use crate::support::http::ask;
+use crate::support::http::{ask, limit_hits, post};
 use crate::support::{Cluster, signal, wait_for};
 
 /// A connection with channel 1 open.
@@ -77,6 +78,22 @@ impl Client {
             self.output.method(1, AMQPClass::Basic(Basic::Publish(publish)));
             self.output.content(1, &[0, 0], &[number]);
         }
+        self.flush();
+    }
+
+    /// Acks the next delivery after publishing `copies` messages with its body to `queue`.
+    fn forward(&mut self, queue: &str, copies: usize) {
+        let tag = self.read(|frame| match frame {
+            Frame::Method(AMQPClass::Basic(Basic::Deliver(delivery))) => Some(delivery.delivery_tag),
+            _ => None,
+        });
+        let body = self.read(|frame| if let Frame::Body(body) = frame { Some(body.to_vec()) } else { None });
+        for _ in 0..copies {
+            let publish = basic::Publish { routing_key: queue.into(), ..Default::default() };
+            self.output.method(1, AMQPClass::Basic(Basic::Publish(publish)));
+            self.output.content(1, &[0, 0], &body);
+        }
+        self.output.ack(1, tag, false);
         self.flush();
     }
 
@@ -149,4 +166,52 @@ fn server_that_is_cut_off_releases_its_clients_when_it_stops_taking_new_ones() {
         let closed = client.next();
         assert!(matches!(closed, AMQPClass::Connection(connection::AMQPMethod::Close(it)) if it.reply_code == 320));
     }
+}
+
+/// One server whose `queues` are full with `messages` each, and a consumer of `jobs`.
+fn worker_with_full_queues(queues: &[&str], messages: usize) -> (Cluster, Client) {
+    let cluster = Cluster::start(1);
+    cluster.wait_for_leader();
+    let address = cluster.address(0);
+    for queue in queues {
+        let settings = json!({ "max_messages": messages }).to_string();
+        ask(&address, "PUT", &format!("/v1/queues/{queue}"), Some(&settings)).expect_status(201);
+        let message = json!({ "to": { "queue": queue }, "payload": "step" });
+        let response = post(&address, "/v1/messages/batch", &json!({ "messages": vec![message; messages] }));
+        assert!(response.status < 300, "{}", response.text);
+    }
+    let mut worker = wait_for("a connection", || Client::connect(&address, 0));
+    worker.consume();
+    (cluster, worker)
+}
+
+#[test]
+fn worker_that_republishes_to_its_full_queue_keeps_going() {
+    // The worker has more publishes in flight than the margin admits, so it also needs the credit of its acks.
+    let (_cluster, mut worker) = worker_with_full_queues(&["jobs"], 50);
+    (0..500).for_each(|_| worker.forward("jobs", 1));
+}
+
+#[test]
+fn ack_waits_past_the_margin_and_the_status_says_why() {
+    let (cluster, mut worker) = worker_with_full_queues(&["jobs", "next"], 1);
+    let address = cluster.address(0);
+    let stat = |queue: &str, name: &str| {
+        ask(&address, "GET", &format!("/v1/queues/{queue}"), None).json()["stats"][name].as_u64().unwrap()
+    };
+    worker.forward("next", 20);
+    let problem = wait_for("the waiting ack to be reported", || {
+        let status = cluster.status()?;
+        let problem = status["problems"].as_array()?.iter().find(|it| it["code"] == "acks_waiting")?;
+        (stat("next", "ready") == 17).then(|| problem.to_string())
+    });
+    assert!(problem.contains("the queue is full") && problem.contains("margin"), "{problem}");
+    assert!(limit_hits(&address, "ack_margin") > 0);
+    assert_eq!(stat("jobs", "in_flight"), 1);
+
+    let purge = queue::Purge { queue: "next".into(), nowait: false };
+    let mut operator = wait_for("a connection", || Client::connect(&address, 0));
+    operator.call(1, AMQPClass::Queue(queue::AMQPMethod::Purge(purge)));
+    wait_for("the ack", || (stat("jobs", "in_flight") == 0).then_some(()));
+    assert_eq!([stat("jobs", "ready"), stat("next", "ready")], [0, 4]);
 }

@@ -187,7 +187,7 @@ impl Channel {
         self.send_confirms(shared);
         self.release_held(shared);
         while self.finish_wait(shared) || self.finish_closing(shared) || self.start_next(shared) {}
-        if self.unanswered > 0 && shared.publisher.blocked().is_some() {
+        if shared.publisher.blocked().is_some() && (self.unanswered > 0 || self.deliveries.has_held()) {
             self.settle_early(shared);
         }
         if self.backlog.is_empty() {
@@ -228,17 +228,31 @@ impl Channel {
         }
     }
 
-    /// Lets acks pass a method that waits for a blocked publish, because only they may free the space that it needs.
+    /// Lets settlements pass a method that waits for a blocked publish, so that they are held and announced. They pass no publish,
+    /// because one that has not started has no sequence to wait for.
     fn settle_early(&mut self, shared: &mut Shared) {
+        // In a transaction, a later ack belongs to the next commit.
+        if self.transaction.is_some() {
+            return;
+        }
+        let mut follows_publish = matches!(self.wait.as_deref(), Some(Wait::Broker(_, Then::Publish(_))));
         for (step, bytes) in std::mem::take(&mut self.backlog) {
-            // In a transaction, a later ack belongs to the next commit.
-            if step.is_settlement() && self.transaction.is_none() {
+            follows_publish |= matches!(step, Step::Publish(_));
+            if step.is_settlement() && !follows_publish {
                 shared.backlog_bytes -= bytes;
                 self.start(shared, step);
             } else {
                 self.backlog.push_back((step, bytes));
             }
         }
+    }
+
+    /// The sequence of the last publish without an outcome for which a settlement waits, whether that is held or in the backlog.
+    pub fn awaited_publish(&self, shared: &Shared) -> Option<u64> {
+        let is_in_backlog = self.transaction.is_none() && self.backlog.iter().any(|(step, _)| step.is_settlement());
+        let sequence =
+            if is_in_backlog { self.deliveries.preceding_publish(shared) } else { self.deliveries.last_held_for() };
+        shared.awaits_outcome(sequence).then_some(sequence)
     }
 
     fn start(&mut self, shared: &mut Shared, step: Step) {

@@ -5,8 +5,7 @@
 //! workers can have it and this server holds nothing. Paused consumers resume in turn.
 //!
 //! A worker retries a job by publishing a copy and acking the original. So a settlement is **held** until the publishes before
-//! it have their outcomes, or a crash could lose both. A blocked connection holds none, because only acks may free the space,
-//! except in a transaction.
+//! it have their outcomes, or a crash could lose both. If those are blocked, it is [announced](super::waiting_acks).
 
 use super::timeouts::{Check, DeliveryTimes};
 use restante_runtime::Instant;
@@ -103,14 +102,14 @@ pub(super) struct Deliveries {
     times: DeliveryTimes,
     /// The queue of each unacked `basic.get`.
     fetched_from: BTreeMap<ConsumerId, Name>,
-    /// Whether its settlements come from transactions.
-    has_committed: bool,
     /// The settlements of the open transaction in order, each with its delivery tag.
     transaction: Vec<(u64, (ConsumerId, Tag), Settlement)>,
     /// The sequence of the channel's last publish.
     pub last_publish: u64,
     /// The held settlements in order, each with the sequence of the publish that it waits for.
     held: VecDeque<(u64, (ConsumerId, Tag), Settlement)>,
+    /// How many of the first `held` settlements [`Self::take_unannounced`] has passed.
+    announced: usize,
     /// Number of settlements that count against [`SETTLED_PER_COMMIT_MAX`].
     settled: usize,
     limits: Limits,
@@ -280,7 +279,6 @@ impl Deliveries {
 
     /// Applies the settlements of the open transaction, after its publishes.
     pub fn commit(&mut self, shared: &mut Shared) {
-        self.has_committed = true;
         self.settled = 0;
         for (_, lease, how) in std::mem::take(&mut self.transaction) {
             self.settle_or_hold(shared, lease, &how);
@@ -313,12 +311,14 @@ impl Deliveries {
         })
     }
 
+    /// The sequence of the last publish that a new settlement must follow.
+    pub fn preceding_publish(&self, shared: &Shared) -> u64 {
+        self.last_publish.max(shared.last_without_confirm)
+    }
+
     fn settle_or_hold(&mut self, shared: &mut Shared, lease: (ConsumerId, Tag), how: &Settlement) {
-        let publish = self.last_publish.max(shared.last_without_confirm);
-        if self.has_held()
-            || self.settled >= SETTLED_PER_COMMIT_MAX
-            || shared.awaits_outcome(publish, self.has_committed)
-        {
+        let publish = self.preceding_publish(shared);
+        if self.has_held() || self.settled >= SETTLED_PER_COMMIT_MAX || shared.awaits_outcome(publish) {
             self.held.push_back((publish, lease, how.clone()));
         } else {
             self.settle_lease(shared, lease, how);
@@ -329,6 +329,32 @@ impl Deliveries {
         !self.held.is_empty()
     }
 
+    /// The sequence of the last publish that a held settlement follows, or 0.
+    pub fn last_held_for(&self) -> u64 {
+        self.held.back().map_or(0, |(publish, ..)| *publish)
+    }
+
+    /// Adds up to `count_max` acks that wait for publishes to `acks`, each only once. Returns their number.
+    ///
+    /// A nack or a reject is left out, because its message may stay in the queue.
+    pub fn take_unannounced(&mut self, shared: &Shared, count_max: u64, acks: &mut Vec<(ConsumerId, Tags)>) -> u64 {
+        let mut count = 0;
+        while count < count_max
+            && let Some((publish, (id, lease), how)) = self.held.get(self.announced)
+        {
+            self.announced += 1;
+            if *how != Settlement::Ack || !shared.awaits_outcome(*publish) {
+                continue;
+            }
+            count += 1;
+            match acks.last_mut() {
+                Some((consumer, tags)) if consumer == id && tags.last.0 + 1 == lease.0 => tags.last = *lease,
+                _ => acks.push((*id, (*lease).into())),
+            }
+        }
+        count
+    }
+
     /// Passes on the held settlements that no longer have to wait.
     pub fn release_held(&mut self, shared: &mut Shared) {
         if self.settled >= SETTLED_PER_COMMIT_MAX && self.uncommitted.iter().all(|id| shared.consumers.is_settled(*id))
@@ -336,9 +362,10 @@ impl Deliveries {
             self.settled = 0;
         }
         while self.settled < SETTLED_PER_COMMIT_MAX
-            && self.held.front().is_some_and(|(publish, ..)| !shared.awaits_outcome(*publish, self.has_committed))
+            && self.held.front().is_some_and(|(publish, ..)| !shared.awaits_outcome(*publish))
             && let Some((_, lease, how)) = self.held.pop_front()
         {
+            self.announced = self.announced.saturating_sub(1);
             self.settle_lease(shared, lease, &how);
         }
         if !self.has_held() {

@@ -8,6 +8,7 @@
 //! * `publishing`: assembles messages, and confirms and returns them.
 //! * `consuming`: starts and cancels consumers.
 //! * `deliveries`: delivery tags, acks and prefetch limits.
+//! * `waiting_acks`: announces and reports the acks behind blocked publishes.
 //! * `timeouts`: `x-consumer-timeout`.
 //! * `transactions`: holds publishes and acks until `tx.commit`.
 //! * `errors`: RabbitMQ's reply codes and texts for the broker's errors.
@@ -22,6 +23,7 @@ mod tests;
 mod timeouts;
 mod topology;
 mod transactions;
+mod waiting_acks;
 
 use std::collections::BTreeMap;
 
@@ -42,6 +44,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use self::channel::Channel;
 use self::publishing::Origin;
+use self::waiting_acks::WaitingAcks;
 use crate::codec::{self, Decoded, Encoder, Frame, Negotiated};
 use crate::failure::{Code, Failure};
 
@@ -177,8 +180,8 @@ impl Shared {
     }
 
     /// Whether the settlements after the publish `sequence` must wait.
-    fn awaits_outcome(&self, sequence: u64, is_transaction: bool) -> bool {
-        sequence > self.publisher.confirmed() && (is_transaction || self.publisher.blocked().is_none())
+    fn awaits_outcome(&self, sequence: u64) -> bool {
+        sequence > self.publisher.confirmed()
     }
 
     fn has_room_for_messages(&self) -> bool {
@@ -199,6 +202,7 @@ pub struct AmqpSession {
     is_draining: bool,
     /// When [`Self::check_timeouts`] next has something to do.
     timeouts_due: Option<Instant>,
+    waiting_acks: Option<Box<WaitingAcks>>,
 }
 
 impl AmqpSession {
@@ -239,6 +243,7 @@ impl AmqpSession {
             is_updating_secret: false,
             is_draining: false,
             timeouts_due: None,
+            waiting_acks: None,
         }
     }
 
@@ -262,15 +267,23 @@ impl AmqpSession {
         self.shared.unfinished_messages > 1 || self.shared.transaction_bytes > 0
     }
 
-    /// Whether the session takes more frames, if [`Self::waiting_bytes`] may reach `budget_bytes`.
+    /// Whether the session takes the frame that starts with `next`, if [`Self::waiting_bytes`] may reach `budget_bytes`.
     ///
     /// Unsent deliveries do not pause reads from the socket, because a client may publish and ack for a long time without reading.
-    pub fn wants_input(&self, budget_bytes: usize) -> bool {
+    pub fn wants_input(&self, next: &[u8], budget_bytes: usize) -> bool {
         self.shared.ending.is_none()
             && !self.is_updating_secret
             && self.shared.lookups == 0
-            && self.waiting_bytes() <= budget_bytes
+            && (self.waiting_bytes() <= budget_bytes || self.looks_for_ack(next, budget_bytes))
             && self.shared.output.bytes.len() < self.shared.delivered_bytes + OUTPUT_BYTES_MAX
+    }
+
+    /// Whether to take a frame although blocked publishes exceed the budget. One large message can do that, and only the ack behind it
+    /// may unblock it. A settlement takes no further memory, unless it joins the backlog of its channel.
+    fn looks_for_ack(&self, next: &[u8], budget_bytes: usize) -> bool {
+        self.shared.publisher.blocked().is_some()
+            && self.shared.backlog_bytes <= budget_bytes
+            && codec::may_be_settlement_or_heartbeat(next)
     }
 
     /// Whether the broker should select more messages for the client.
@@ -281,7 +294,7 @@ impl AmqpSession {
     /// Removes and handles the complete frames in `input`, while the session [wants them](Self::wants_input).
     pub fn on_input(&mut self, input: &mut BytesMut, budget_bytes: usize) {
         let mut taken = 0;
-        while self.wants_input(budget_bytes)
+        while self.wants_input(&input[taken..], budget_bytes)
             && let Some(decoded) = codec::decode(&input[taken..], self.shared.output.frame_max).transpose()
         {
             if let Err(failure) = decoded.inspect(|it| taken += it.bytes).and_then(|it| self.on_frame(it)) {
@@ -397,7 +410,8 @@ impl AmqpSession {
 
     /// When [`Self::check_timeouts`] and [`Self::advance`] must be called at the latest.
     pub fn deadline(&self) -> Option<Instant> {
-        self.shared.publisher.deadline().into_iter().chain(self.timeouts_due).min()
+        let for_acks = self.waiting_acks.as_ref().and_then(|waiting| waiting.deadline());
+        [self.shared.publisher.deadline(), self.timeouts_due, for_acks].into_iter().flatten().min()
     }
 
     /// Closes the channels that have left a delivery unacked for too long. `timeout_ms` returns the `x-consumer-timeout` of a queue.
@@ -433,6 +447,7 @@ impl AmqpSession {
             self.channels.values_mut().for_each(|channel| channel.mark_busy(&mut self.busy));
             self.advance_channels();
         }
+        self.advance_waiting_acks(now);
         if std::mem::take(&mut self.shared.has_new_deliveries) {
             self.timeouts_due = self.timeouts_due.into_iter().chain([now + timeouts::CHECK_DELAY]).min();
         }
@@ -447,6 +462,55 @@ impl AmqpSession {
             }
             is_busy
         });
+    }
+
+    fn advance_waiting_acks(&mut self, now: Instant) {
+        let Self { channels, busy, shared, waiting_acks, .. } = self;
+        let blocked = shared.publisher.blocked();
+        if blocked.is_none() && waiting_acks.is_none() {
+            return;
+        }
+        let awaited = busy.iter().filter_map(|number| channels.get(number)?.awaited_publish(shared)).max();
+        let Some(up_to) = awaited else {
+            waiting_acks.take_if(|waiting| !waiting.awaits_answer());
+            return waiting_acks.iter_mut().for_each(|waiting| waiting.advance(now, None));
+        };
+        let waiting = waiting_acks.get_or_insert_default();
+        waiting.advance(now, blocked.map(|_| shared.publisher.confirmed()));
+        // A full disk has no margin.
+        if matches!(blocked, Some(SendFailure::Blocked(_))) {
+            waiting.announce(up_to, || {
+                let mut acks = Vec::new();
+                let mut room = limits::ANNOUNCED_ACKS_MAX;
+                for number in busy.iter() {
+                    if let Some(channel) = channels.get_mut(number) {
+                        room -= channel.deliveries.take_unannounced(shared, room, &mut acks);
+                    }
+                }
+                acks
+            });
+        }
+    }
+
+    /// Takes the [`RoutingChange::AnnounceAcks`] that is due. There is no further one before [`Self::on_announced`].
+    pub fn take_announcement(&mut self) -> Option<RoutingChange> {
+        self.waiting_acks.as_mut()?.take_announcement()
+    }
+
+    /// Handles the result of an announcement. One that has failed is repeated later, and its acks keep waiting.
+    pub fn on_announced(&mut self, has_succeeded: bool, now: Instant) {
+        let Some(waiting) = &mut self.waiting_acks else { return };
+        if has_succeeded {
+            waiting.on_success();
+            self.shared.publisher.resume();
+        } else {
+            waiting.on_failure(now);
+        }
+    }
+
+    /// Why settlements wait behind blocked publishes. It returns that once a second while those make no progress.
+    pub fn take_reason_for_waiting_acks(&mut self) -> Option<&SendFailure> {
+        if self.waiting_acks.as_mut()?.take_report() { self.shared.publisher.blocked() } else { None }
     }
 
     fn announce_blocking(&mut self) {
@@ -478,7 +542,7 @@ impl AmqpSession {
         self.shared.publisher.on_room();
     }
 
-    /// Takes the commands of consumers. They may overtake the waiting publishes, and so get through under backpressure.
+    /// Takes the commands of consumers. They have waited for the publishes that they must follow, so they may overtake the others.
     pub fn take_acks(&mut self) -> Vec<Bytes> {
         self.shared.consumers.take_commands()
     }

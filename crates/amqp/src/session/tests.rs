@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use amq_protocol::protocol::{basic, channel, confirm, exchange, queue, tx};
 use restante_proto::messaging::consumer::{Attached, ConsumerLink};
 use restante_proto::request::command::Command;
@@ -7,6 +9,7 @@ use restante_proto::{Id, Offset, SendAck, SendOutcome, SendRejection, Sequence, 
 use super::*;
 
 const STORED: SendOutcome = SendOutcome::Accepted(Offset(1));
+const QUEUE_FULL: SendFailure = SendFailure::Blocked(SendRejection::QueueFull);
 const NOTHING: [&str; 0] = [];
 
 /// Builds a method whose other fields have their defaults.
@@ -88,6 +91,21 @@ impl Rig {
         self.outcomes += outcomes.len() as u64;
         let outcomes = outcomes.iter().map(|it| OutcomeRun::from(SendAck::new(*it, Id(1)))).collect();
         self.reply(Reply::PublishAcks { producer: Id(1), first, outcomes }, Vec::new());
+    }
+
+    /// Fails the first publish that has no outcome.
+    fn block(&mut self, reason: SendFailure) {
+        self.session.take_commands();
+        self.reply(Reply::SendFailed { producer: Id(1), sequence: Sequence(self.outcomes + 1), reason }, Vec::new());
+    }
+
+    /// Lets the announcement that is due succeed, and describes it.
+    fn announce(&mut self) -> Option<String> {
+        let RoutingChange::AnnounceAcks { up_to, acks } = self.session.take_announcement()? else { panic!() };
+        self.session.on_announced(true, restante_runtime::now());
+        self.turn();
+        let ranges = acks.iter().map(|(id, tags)| format!(" {}:{}-{}", id.0, tags.first.0, tags.last.0));
+        Some(format!("up to {}{}", up_to.0, String::from_iter(ranges)))
     }
 
     /// Answers the only call, and returns it.
@@ -447,25 +465,126 @@ fn ack_waits_for_another_channel_without_confirms_and_outlasts_a_close() {
     assert!(rig.session.is_drained());
 }
 
-/// Celery 5.7.0 has no confirms, so a full queue must block it (recorded against RabbitMQ 4.2.5).
-#[test]
-fn blocked_publish_is_announced_and_lets_acks_pass() {
+/// A session whose consumer holds `deliveries` messages, and whose only publish is blocked for `reason`.
+fn blocked(deliveries: usize, reason: SendFailure) -> Rig {
     let mut rig = Rig::new();
     rig.consume("q", false);
-    rig.lease(1, 1, 1);
+    rig.lease(1, 1, deliveries);
     rig.publish(1);
-    rig.send(1, method!(Queue queue::Declare, queue: "q".into()));
-    rig.ack(1, false);
+    rig.block(reason);
+    rig
+}
+
+/// Celery 5.7.0 has no confirms, so a full queue must block it (recorded against RabbitMQ 4.2.5).
+#[test]
+fn ack_waits_for_a_blocked_publish_and_is_announced_once() {
+    let mut rig = blocked(4, QUEUE_FULL);
+    assert_eq!((rig.announce(), rig.session.take_commands().len()), (None, 0));
+    rig.ack(2, true);
+    assert_eq!(rig.announce().unwrap(), "up to 1 1:1-2");
+    assert_eq!((rig.announce(), rig.session.take_commands().len()), (None, 1), "the publish is resumed");
+
+    rig.publish(1);
+    rig.send(1, method!(Basic basic::Reject, delivery_tag: 3, requeue: true));
+    assert_eq!(rig.announce().unwrap(), "up to 2", "a requeue frees nothing");
     assert_eq!(rig.commit(), NOTHING);
-    let reason = SendFailure::Blocked(SendRejection::QueueFull);
-    rig.reply(Reply::SendFailed { producer: Id(1), sequence: Sequence(1), reason }, Vec::new());
-    assert_eq!(rig.commit(), ["1 Ack 1-1"]);
     rig.outcomes(&[STORED]);
-    rig.expect(["(Blocked", "Unblocked", "Ack"]);
+    assert_eq!(rig.commit(), ["1 Ack 1-2"]);
+
+    rig.block(QUEUE_FULL);
+    rig.ack(4, false);
+    assert_eq!(rig.announce().unwrap(), "up to 2 1:4-4");
+    rig.outcomes(&[STORED]);
+    assert_eq!(rig.commit(), ["1 Nack(Release) 3-3 Ack 4-4"]);
+    rig.expect(["(Blocked", "Unblocked", "Ack", "(Blocked", "Unblocked", "Ack"]);
+    assert!(rig.session.waiting_acks.is_none());
 }
 
 #[test]
-fn blocked_commit_holds_its_acks() {
+fn ack_passes_a_waiting_method_but_no_waiting_publish() {
+    let mut rig = blocked(2, QUEUE_FULL);
+    rig.send(1, method!(Queue queue::Declare, queue: "q".into(), nowait: true));
+    rig.ack(1, false);
+    rig.publish(1);
+    rig.ack(2, false);
+    assert_eq!(rig.announce().unwrap(), "up to 1 1:1-1");
+    assert_eq!(rig.announce(), None);
+    rig.outcomes(&[STORED]);
+    assert_eq!(rig.commit(), ["1 Ack 1-1"]);
+    rig.answer(Ok(Answer::Done));
+    assert_eq!(rig.commit(), NOTHING);
+    rig.outcomes(&[STORED]);
+    assert_eq!(rig.commit(), ["1 Ack 2-2"]);
+}
+
+#[test]
+fn ack_in_the_backlog_gets_the_margin_for_the_publishes_that_have_started() {
+    let mut rig = blocked(1, QUEUE_FULL);
+    rig.send(1, method!(Queue queue::Declare, queue: "q".into(), nowait: true));
+    rig.publish(1);
+    rig.ack(1, false);
+    assert_eq!(rig.announce().unwrap(), "up to 1");
+}
+
+#[test]
+fn many_acks_take_several_announcements() {
+    let mut rig = blocked(5000, QUEUE_FULL);
+    rig.ack(5000, true);
+    let announcements = Vec::from_iter(std::iter::from_fn(|| rig.announce()));
+    assert_eq!(announcements, ["up to 1 1:1-4096", "up to 1 1:4097-5000"]);
+}
+
+#[test]
+fn failed_announcement_is_repeated_after_a_delay() {
+    let mut rig = blocked(1, QUEUE_FULL);
+    rig.ack(1, false);
+    let announcement = rig.session.take_announcement().unwrap();
+    let failed_at = restante_runtime::now();
+    rig.session.on_announced(false, failed_at);
+    rig.session.advance(failed_at);
+    assert_eq!(rig.session.take_announcement(), None);
+    rig.session.advance(failed_at + Duration::from_secs(1));
+    assert_eq!(rig.session.take_announcement(), Some(announcement));
+    assert_eq!((rig.commit().len(), rig.session.ending()), (0, None));
+}
+
+#[test]
+fn ack_waits_on_a_full_disk_and_is_reported_each_second() {
+    let disk_full = SendFailure::Unavailable(ErrorCode::DiskFull);
+    let mut rig = blocked(1, disk_full.clone());
+    rig.ack(1, false);
+    let start = restante_runtime::now();
+    for seconds in 1..=2 {
+        assert_eq!(rig.session.take_reason_for_waiting_acks(), None);
+        rig.session.advance(start + Duration::from_secs(seconds));
+        assert_eq!(rig.session.take_reason_for_waiting_acks(), Some(&disk_full));
+    }
+    rig.session.force_close(&ErrorCode::DiskFull);
+    rig.turn();
+    assert_eq!((rig.announce(), rig.commit().len(), rig.session.is_drained()), (None, 0, false));
+}
+
+#[test]
+fn blocked_connection_takes_only_settlements_beyond_its_budget() {
+    let mut rig = Rig::new();
+    rig.consume("q", false);
+    rig.lease(1, 1, 3);
+    rig.publish_with("", &[0, 0], &vec![0; 1 << 20]);
+    rig.client.heartbeat();
+    rig.ack(1, false);
+    rig.send(1, method!(Basic basic::Nack, delivery_tag: 2, requeue: true));
+    rig.send(1, method!(Basic basic::Reject, delivery_tag: 3, requeue: true));
+    assert!(!rig.client.bytes.is_empty());
+    rig.block(QUEUE_FULL);
+    assert!(rig.client.bytes.is_empty());
+    assert_eq!(rig.announce().unwrap(), "up to 1 1:1-1");
+    rig.publish(1);
+    assert_eq!(rig.session.take_counts().publishes, 1);
+    assert!(!rig.session.wants_input(&rig.client.bytes, 1 << 20));
+}
+
+#[test]
+fn blocked_commit_holds_and_announces_its_acks() {
     let mut rig = Rig::transactional();
     rig.consume("q", false);
     rig.lease(1, 1, 1);
@@ -473,8 +592,8 @@ fn blocked_commit_holds_its_acks() {
     rig.publish(1);
     rig.ack(1, false);
     rig.send(1, method!(Tx tx::Commit));
-    let reason = SendFailure::Blocked(SendRejection::QueueFull);
-    rig.reply(Reply::SendFailed { producer: Id(1), sequence: Sequence(1), reason }, Vec::new());
+    rig.block(QUEUE_FULL);
+    assert_eq!(rig.announce().unwrap(), "up to 1 1:1-1");
     assert_eq!(rig.commit(), NOTHING);
     rig.outcomes(&[STORED]);
     assert_eq!(rig.commit(), ["1 Ack 1-1"]);

@@ -329,6 +329,16 @@ impl<T> Publisher<T> {
         self.pause.take_if(|pause| *pause == Pause::ForRoom);
     }
 
+    /// Lets a blocked message be sent again, because it may now exceed its quota. Only its first delay is cut short, so that a message
+    /// which still does not fit is not logged again with every call.
+    pub fn resume(&mut self) {
+        if self.failed_attempts == 1 && matches!(self.pause, Some(Pause::Until { is_blocked: true, .. })) {
+            self.pause = None;
+            self.submitted = 0;
+        }
+        self.on_room();
+    }
+
     /// Gives up the messages without an outcome. Some may still be stored, so no message may be pushed afterwards.
     pub fn abandon(&mut self) {
         self.messages = VecDeque::new();

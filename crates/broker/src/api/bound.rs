@@ -376,12 +376,19 @@ impl BoundConnection {
     pub async fn wait_for_room(&self, message: OutgoingMessage, reason: SendFailure) {
         let session = self.session();
         let Ok(grants) = session.grants() else { return };
-        let mut room = std::pin::pin!(session.node.registry.blocked.wait_for_room(grants.actor().clone(), message));
+        let blocked = &session.node.registry.blocked;
+        let mut room = std::pin::pin!(blocked.wait_for_room(grants.actor().clone(), self.id, message));
         while runtime::timeout(std::time::Duration::from_secs(1), &mut room).await.is_err() {
             if let SendFailure::Blocked(rejection) = &reason {
                 record_blocked(&session.node.replica.metrics, Author::new(grants.actor()).principal(), rejection);
             }
         }
+    }
+
+    /// Has the status show that acks wait behind publishes that are blocked for `reason`. Call it once a second while they do.
+    pub fn report_waiting_acks(&self, reason: &SendFailure) {
+        let session = self.session();
+        session.node.replica.metrics.limits.record_waiting_acks(session.namespace(), self.id, reason);
     }
 
     /// Ends the connection, and waits until its leases are returned and its exclusive queues are deleted.

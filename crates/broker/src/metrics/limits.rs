@@ -7,14 +7,20 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use restante_proto::NamespaceId;
 use restante_proto::limits::usage::ShareExceeded;
+use restante_proto::routing::ConnectionId;
+use restante_proto::wire::client::SendFailure;
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 use restante_state::Principal;
 
 /// Maximum number of senders whose last rejection is remembered.
 const REJECTED_SENDERS_MAX: usize = 1024;
+/// Maximum number of connections whose waiting acks are remembered.
+const WAITING_CONNECTIONS_MAX: usize = 1024;
 /// How long the status shows a hit.
 const RECENT: Duration = Duration::from_secs(60);
+/// How long the status shows waiting acks. Their connection repeats its report once a second.
+const WAITING_ACKS_RECENT: Duration = Duration::from_secs(5);
 
 /// A resource limit. Each has a default or a quota, and a typed error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,11 +99,13 @@ pub enum Limit {
     RoutingObjects,
     /// The length limit of a declared queue that rejects publishes. A hit rejects a send.
     QueueLength,
+    /// The margin for the publishes before an AMQP ack. A hit is one second for which the acks of a connection have waited.
+    AckMargin,
 }
 
 impl Limit {
     /// Every limit, in declaration order.
-    pub const ALL: [Self; 37] = [
+    pub const ALL: [Self; 38] = [
         Self::Connections,
         Self::Unauthenticated,
         Self::Pending,
@@ -135,6 +143,7 @@ impl Limit {
         Self::Share,
         Self::RoutingObjects,
         Self::QueueLength,
+        Self::AckMargin,
     ];
 
     /// What to do about a limit of one server that turns clients away. `None` for the other limits.
@@ -196,8 +205,18 @@ impl Limit {
             Self::Share => "share",
             Self::RoutingObjects => "routing_objects",
             Self::QueueLength => "queue_length",
+            Self::AckMargin => "ack_margin",
         }
     }
+}
+
+/// An AMQP connection whose acks wait behind its blocked publishes.
+#[derive(Debug, Clone)]
+pub(crate) struct WaitingAcks {
+    pub namespace: NamespaceId,
+    /// What blocks the publishes.
+    pub reason: SendFailure,
+    reported_at: Instant,
 }
 
 /// One hit counter per [`Limit`].
@@ -208,6 +227,7 @@ pub struct Limits {
     last_hits: Mutex<BTreeMap<(Limit, Option<NamespaceId>), Instant>>,
     /// The last send of each account that was rejected for a share, through any server.
     rejected_senders: Mutex<BTreeMap<Principal, (ShareExceeded, Instant)>>,
+    waiting_acks: Mutex<BTreeMap<ConnectionId, WaitingAcks>>,
 }
 
 impl Default for Limits {
@@ -216,6 +236,7 @@ impl Default for Limits {
             counters: std::array::from_fn(|_| Counter::default()),
             last_hits: Mutex::default(),
             rejected_senders: Mutex::default(),
+            waiting_acks: Mutex::default(),
         }
     }
 }
@@ -258,6 +279,25 @@ impl Limits {
         let now = runtime::now();
         senders.retain(|_, (_, at)| now < *at + RECENT);
         senders.iter().map(|(sender, (exceeded, _))| (*sender, *exceeded)).collect()
+    }
+
+    /// Counts a hit of [`Limit::AckMargin`], and remembers its cause.
+    pub(crate) fn record_waiting_acks(&self, namespace: NamespaceId, connection: ConnectionId, reason: &SendFailure) {
+        self.hit(Limit::AckMargin);
+        let mut waiting = self.waiting_acks.lock();
+        let now = runtime::now();
+        if waiting.len() >= WAITING_CONNECTIONS_MAX {
+            waiting.pop_first();
+        }
+        waiting.insert(connection, WaitingAcks { namespace, reason: reason.clone(), reported_at: now });
+    }
+
+    /// The connections whose acks are waiting.
+    pub(crate) fn waiting_acks(&self) -> BTreeMap<ConnectionId, WaitingAcks> {
+        let mut waiting = self.waiting_acks.lock();
+        let now = runtime::now();
+        waiting.retain(|_, it| now < it.reported_at + WAITING_ACKS_RECENT);
+        waiting.clone()
     }
 
     /// Counts `times` hits.

@@ -1,9 +1,12 @@
 //! Reports the limits of this server that clients have reached recently.
 
-use restante_proto::NamespaceId;
-use restante_proto::monitoring::cluster::{Problem, Severity};
+use std::collections::BTreeMap;
 
-use crate::metrics::limits::Limit;
+use restante_proto::monitoring::cluster::{Problem, Severity};
+use restante_proto::wire::client::SendFailure;
+use restante_proto::{FeatureLevel, NamespaceId};
+
+use crate::metrics::limits::{Limit, WaitingAcks};
 use crate::monitoring::health::problem;
 use crate::replica::Replica;
 
@@ -15,11 +18,46 @@ const PROBLEMS_MAX: usize = 16;
 pub(crate) fn reached_server_limits(replica: &Replica) -> Vec<Problem> {
     let server = &replica.me.name;
     let describe = |(limit, namespace): (Limit, Option<NamespaceId>)| {
-        let name = namespace.and_then(|id| Some(replica.store.state_machine.lock().namespace(id)?.0.clone()));
-        let who = name.map_or_else(|| "clients".to_owned(), |name| format!("namespace {name}"));
+        let who = describe_clients(replica, namespace);
         let message = format!("{who} reached the limit {} on {server} in the last minute", limit.name());
         Some(problem(Severity::Info, "server_limit_reached", Some(server), message, limit.advice()?))
     };
     let recent = replica.metrics.limits.recent().into_iter();
-    recent.filter_map(describe).take(PROBLEMS_MAX).collect()
+    recent.filter_map(describe).take(PROBLEMS_MAX).chain(waiting_acks(replica)).collect()
+}
+
+fn describe_clients(replica: &Replica, namespace: Option<NamespaceId>) -> String {
+    let name = namespace.and_then(|id| Some(replica.store.state_machine.lock().namespace(id)?.0.clone()));
+    name.map_or_else(|| "clients".to_owned(), |name| format!("namespace {name}"))
+}
+
+/// One problem per namespace with AMQP connections whose acks wait behind blocked publishes. It explains the oldest of those.
+fn waiting_acks(replica: &Replica) -> Vec<Problem> {
+    let server = &replica.me.name;
+    let mut namespaces = BTreeMap::new();
+    for (connection, WaitingAcks { namespace, reason, .. }) in replica.metrics.limits.waiting_acks() {
+        let (count, ..) = namespaces.entry(namespace).or_insert((0, connection, reason));
+        *count += 1;
+    }
+    let describe = |(namespace, (count, connection, reason))| {
+        let action = match reason {
+            SendFailure::Blocked(_) if replica.check_feature_level(FeatureLevel::V0_5).is_err() => {
+                "Make room with another consumer, or raise the limit. The publishes before an ack may exceed a limit only once \
+                 the upgrade is finished."
+            }
+            SendFailure::Blocked(_) => {
+                "The publishes need more than their acks would free, and the margin is used up. Make room with another consumer, \
+                 or raise the limit."
+            }
+            _ => "Free disk space, or purge a queue. The acks follow once the publishes are stored.",
+        };
+        let who = describe_clients(replica, Some(namespace));
+        let others = if count > 1 { format!(" and {} more", count - 1) } else { String::new() };
+        let message = format!(
+            "the acks of AMQP connection {connection}{others} of {who} on {server} wait for earlier publishes, which are \
+             blocked: {reason}"
+        );
+        problem(Severity::Info, "acks_waiting", Some(server), message, action)
+    };
+    namespaces.into_iter().take(PROBLEMS_MAX).map(describe).collect()
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use parking_lot::Mutex;
+use restante_proto::routing::ConnectionId;
 use restante_proto::security::auth::Actor;
 use tokio::sync::{Notify, oneshot};
 
@@ -15,6 +16,7 @@ use crate::message::OutgoingMessage;
 /// A blocked message, and who sends it.
 pub(crate) struct Blocked {
     pub actor: Actor,
+    pub connection: ConnectionId,
     pub message: OutgoingMessage,
     /// Dropped when the message may be sent again.
     _resume: oneshot::Sender<()>,
@@ -48,13 +50,13 @@ impl Drop for Place<'_> {
 
 impl BlockedPublishers {
     /// Waits until `message` may be sent again. Cancelling it gives up the place in the line.
-    pub async fn wait_for_room(&self, actor: Actor, message: OutgoingMessage) {
+    pub async fn wait_for_room(&self, actor: Actor, connection: ConnectionId, message: OutgoingMessage) {
         let (resume, resumed) = oneshot::channel();
         let _place = {
             let mut line = self.line.lock();
             line.last_number += 1;
             let number = line.last_number;
-            line.waiting.insert(number, Blocked { actor, message, _resume: resume });
+            line.waiting.insert(number, Blocked { actor, connection, message, _resume: resume });
             Place { publishers: self, number }
         };
         self.arrived.notify_one();

@@ -50,8 +50,9 @@ fn review_step(
     let state = replica.store.state_machine.lock();
     let mut work = WorkLimits::default().budget();
     while !work.is_spent() {
-        after = registry.blocked.review_next(after, |Blocked { actor, message, .. }| {
-            let has_room = state.promise_room((actor, restante_proto::Id(0)), (&message.to.target(), &message.content), promised, &mut work);
+        after = registry.blocked.review_next(after, |Blocked { actor, connection, message, .. }| {
+            let target = message.to.target();
+            let has_room = state.promise_room((actor, *connection), (&target, &message.content), promised, &mut work);
             runtime::probe(if has_room { Probe::BlockedPublisherResumed } else { Probe::BlockedPublisherKeptWaiting });
             has_room
         })?;
