@@ -267,6 +267,11 @@ impl Connection {
     async fn step(&mut self) -> Ended {
         let number = self.task.rng.random_range(0..CHANNELS);
         let id = self.channel(number, 0.2).await?;
+        // A worker publishes its results and then acks. Under a quota, those acks wait behind blocked publishes.
+        let has_quota = self.task.plan().mix.inbox_messages < u64::MAX;
+        if has_quota && self.channels.get(&id).is_some_and(|it| !it.unacked.is_empty()) && self.chance(0.5) {
+            self.publish_some(id);
+        }
         let settled = self.settle_some(id);
         if self.channels.get(&id).is_some_and(|it| it.has_transactions) {
             self.end_transaction(id, settled).await?;

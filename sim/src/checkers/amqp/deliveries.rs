@@ -1,10 +1,11 @@
 //! A delivery is the next lease of its consumer, and that lease ends exactly as the client asks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use restante_model::{Ending, Event};
+use restante_model::Event;
 use restante_proto::queue::{Nack, Settlement};
 use restante_proto::request::command::Command;
+use restante_proto::routing::RoutingChange;
 use restante_proto::{ConsumerId, Tag};
 
 use super::{Asked, Connection, messages};
@@ -45,6 +46,7 @@ impl<'a> Connection<'a> {
         }
         let delivered = self.follow(&consumers)?;
         self.socket.commands.iter().try_for_each(|logged| self.check_acks(logged, &delivered))?;
+        self.check_announcements(&delivered)?;
         self.socket.commands.iter().try_for_each(|logged| self.check_settlements(logged, &consumers, &delivered))?;
         consumers.iter().try_for_each(|(id, opener)| {
             self.grants(*id).try_for_each(|(lease, grant)| self.check_lease(opener, *lease, grant, &delivered))?;
@@ -142,13 +144,47 @@ impl<'a> Connection<'a> {
         })
     }
 
-    /// Checks the place in the log of each of the client's acks that `logged` commits.
+    /// Checks the place in the log of each of the client's acks and rejects that `logged` commits.
     fn check_acks(&self, logged: &Logged<'_>, delivered: &Delivered<'_>) -> Checked {
         logged.step.events.iter().try_for_each(|event| {
-            let &Event::LeaseEnded { consumer, tag, cause: Ending::Acked, .. } = event else { return Ok(()) };
-            let Some((_, Some((asked, Disposition::Ack)))) = delivered.get(&(consumer, tag)) else { return Ok(()) };
-            self.check_ack_order(asked, logged)
+            let (&Event::LeaseEnded { consumer, tag, .. }, Command::Settle { settlements, .. }) =
+                (event, &logged.command)
+            else {
+                return Ok(());
+            };
+            let Some((_, Some((asked, _)))) = delivered.get(&(consumer, tag)) else { return Ok(()) };
+            match at_tag(settlements, tag) {
+                Some(Settlement::Ack | Settlement::Nack(Nack::DeadLetter { .. })) => {
+                    self.check_ack_order(asked, logged)
+                }
+                _ => Ok(()),
+            }
         })
+    }
+
+    /// An announced ack lets publishes exceed a quota, so the client must have sent it, and it may count only once.
+    fn check_announcements(&self, delivered: &Delivered<'_>) -> Checked {
+        let mut announced = BTreeSet::new();
+        for logged in self.socket.commands.iter().filter(|it| it.error().is_none()) {
+            let Some(RoutingChange::AnnounceAcks { acks, .. }) = logged.routing_change() else { continue };
+            if logged.step.events.iter().any(|event| matches!(event, Event::Repeated)) {
+                continue;
+            }
+            for lease in acks.iter().flat_map(|(id, tags)| (tags.first.0..=tags.last.0).map(|tag| (*id, Tag(tag)))) {
+                let settlement = delivered.get(&lease).and_then(|it| it.1);
+                let is_acked =
+                    settlement.is_some_and(|(asked, how)| how == Disposition::Ack && asked.sent.applied < logged.state);
+                self.socket.require(is_acked, Honest, logged.at, "an announced ack was not sent", &lease)?;
+                self.socket.require(
+                    announced.insert(lease),
+                    Bounded,
+                    logged.at,
+                    "an ack was announced twice",
+                    &lease,
+                )?;
+            }
+        }
+        Ok(())
     }
 
     fn check_settlements(&self, logged: &Logged<'_>, consumers: &Consumers<'_>, delivered: &Delivered<'_>) -> Checked {

@@ -88,6 +88,7 @@ pub(super) fn shows(seen: &Message, queue: &str, stored: &Stored, published: Opt
     };
     let deaths = rerouted.map_or(&[][..], |it| &it.deaths);
     let entries = items(shown.get("x-death"));
+    let missed = (stored.history.missed > 0).then_some(AMQPValue::LongLongInt(stored.history.missed as i64));
     let has_properties = |published: &Message| {
         let mut expected = published.clone();
         let mut kept = headers(published);
@@ -106,6 +107,7 @@ pub(super) fn shows(seen: &Message, queue: &str, stored: &Stored, published: Opt
         && decode_content(content).unwrap_or_default().1 == seen.body
         && published.is_none_or(has_properties)
         && !shown.contains_key("BCC")
+        && shown.get("x-missed-count") == missed.as_ref()
         && seen.properties.reply_to().as_ref().is_none_or(|it| it.as_str() != DIRECT_REPLY)
         && rerouted.is_none_or(|it| shown.get("x-last-death-exchange") == Some(&text(&it.previous_exchange)))
         && deaths.len() == entries.len()

@@ -200,7 +200,7 @@ impl<'a> Socket<'a> {
         self.failed_at(asked.channel).is_none_or(|failed| at < failed).then_some(at)
     }
 
-    /// Whether a quota or a full queue has held back its publishes by a time.
+    /// Whether a quota or a full queue has held back its publishes by a time, and so the settlements behind them.
     fn is_held_back(&self, by: Duration) -> bool {
         let mut events = self.commands.iter().take_while(|it| it.at <= by).flat_map(|it| &it.step.events);
         events.any(|event| matches!(event, restante_model::Event::Sent { result: Err(_), .. }))

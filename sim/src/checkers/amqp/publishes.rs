@@ -69,21 +69,25 @@ impl<'a> Connection<'a> {
     }
 
     /// Checks that the ack `asked`, which `logged` commits, follows the earlier publishes of its channel and of all channels
-    /// without confirms. A connection that a quota or a full disk may have blocked lets its acks pass.
+    /// without confirms. A publish that never reaches the log counts too, unless it is on another channel that has failed.
     pub(super) fn check_ack_order(&self, asked: &Asked<'_>, logged: &Logged<'_>) -> Checked {
         let socket = self.socket;
-        let later = socket.commands.iter().skip_while(|it| !std::ptr::eq(it.step, logged.step));
-        let mut sends = later.flat_map(Sent::all_of).filter(|sent| !sent.is_duplicate);
-        let overtaken = sends.find_map(|sent| {
-            let label = Label::of_content(&sent.content);
-            socket.sent.iter().take_while(|it| it.sent != asked.sent).find(|it| {
-                matches!(it.request, Request::Publish { message, .. } if Label::of(&message.body) == label)
-                    && (it.channel == asked.channel || !self.has_confirms(it.channel))
-            })
-        });
-        let Some(publish) = overtaken else { return Ok(()) };
-        let may_be_blocked = socket.is_held_back(logged.at) || socket.is_disturbed(logged.at);
-        socket.require(may_be_blocked, Ordered, logged.at, "an ack has overtaken an earlier publish", publish.request)
+        let earlier = socket.commands.iter().take_while(|it| !std::ptr::eq(it.step, logged.step));
+        let committed =
+            BTreeSet::from_iter(earlier.flat_map(Sent::all_of).map(|sent| Label::of_content(&sent.content)));
+        let may_have_failed = |channel| {
+            socket.failed_at(channel).is_some() || !self.failure_codes(channel, self.audit.moment(logged.at)).is_empty()
+        };
+        socket.sent.iter().take_while(|it| it.sent != asked.sent).try_for_each(|publish| {
+            let Request::Publish { message, .. } = publish.request else { return Ok(()) };
+            let label = Label::of(&message.body);
+            let is_discarded = || {
+                self.sends().all(|sent| Label::of_content(&sent.content) != label) && may_have_failed(publish.channel)
+            };
+            let is_in_order = committed.contains(&label)
+                || (publish.channel != asked.channel && (self.has_confirms(publish.channel) || is_discarded()));
+            socket.require(is_in_order, Ordered, logged.at, "an ack has overtaken an earlier publish", publish.request)
+        })
     }
 
     pub(super) fn check_publishes(&self) -> Checked {

@@ -121,7 +121,12 @@ impl<'a> Connection<'a> {
     pub(super) fn check_requests(&self) -> Checked {
         let socket = self.socket;
         for logged in socket.commands.iter().filter(|it| it.error().is_none() && it.opened_connection().is_none()) {
-            if matches!(logged.command, Command::Operate { .. } | Command::Attach(_) | Command::Receive { .. }) {
+            if let Some(RoutingChange::AnnounceAcks { .. }) = logged.routing_change() {
+                let is_settlement = |it: &&Asked<'_>| matches!(it.request, Request::Settle { .. } | Request::Recover);
+                let has_cause = socket.is_held_back(logged.at)
+                    && socket.sent.iter().filter(is_settlement).any(|it| it.sent.applied < logged.state);
+                socket.require_cause(has_cause, logged, "acks were announced, but none waits for a blocked publish")?;
+            } else if matches!(logged.command, Command::Operate { .. } | Command::Attach(_) | Command::Receive { .. }) {
                 let is_repeated = logged.step.events.iter().any(|event| matches!(event, Event::Repeated));
                 let is_asked = |it: &Asked<'_>| (is_repeated || it.spans(logged)) && is_command_of(it.request, logged);
                 let rule = "a command in the log is not what an AMQP client asked for";
