@@ -178,7 +178,15 @@ pub(crate) fn describe(change: &AccessChange) -> String {
             format!("create user {user} with a password hash and roles {}", list(roles))
         }
         AccessChange::ImportPassword { user, .. } => format!("set the password hash of user {user}"),
-        AccessChange::DeleteUser { user, .. } => format!("delete user {user}"),
+        AccessChange::DeleteUser { user, also } => {
+            let objects = "the subscriptions, bindings and schedules that have no other owner";
+            match (also.objects, also.delayed_messages) {
+                (false, false) => format!("delete user {user}"),
+                (true, false) => format!("delete user {user} with {objects}"),
+                (false, true) => format!("delete user {user} with its delayed messages"),
+                (true, true) => format!("delete user {user} with its delayed messages and {objects}"),
+            }
+        }
         AccessChange::CreateRole { role, permissions } => {
             format!("create role {role} with permissions {}", list(permissions))
         }
@@ -255,6 +263,7 @@ fn list<T: Display>(items: &[T]) -> String {
 #[cfg(test)]
 mod tests {
     use restante_proto::Name;
+    use restante_proto::security::access::AlsoDeleted;
     use restante_proto::security::auth::TokenHash;
 
     use super::*;
@@ -268,6 +277,18 @@ mod tests {
         let kind = TokenKind::Api { user, description: String::new() };
         let token = AccessChange::AddToken { hash, kind, expires_at: None };
         assert_eq!(describe(&token), "create token abababababababab for user alice");
+    }
+
+    #[test]
+    fn deletion_of_a_user_names_what_else_it_deletes() {
+        let text = |objects, delayed_messages| {
+            let also = AlsoDeleted { objects, delayed_messages };
+            describe(&AccessChange::DeleteUser { user: Name::new("alice").unwrap(), also })
+        };
+        assert_eq!(text(false, false), "delete user alice");
+        assert_eq!(text(false, true), "delete user alice with its delayed messages");
+        assert!(text(true, false).contains("schedules") && !text(true, false).contains("delayed"));
+        assert!(text(true, true).contains("schedules") && text(true, true).contains("delayed"));
     }
 
     #[test]

@@ -80,6 +80,11 @@ pub(super) fn answer_from(
     }
 }
 
+/// Whether a command was not proposed, because the cluster's feature level is too low for it.
+fn is_above_level(response: &Result<Response, RequestError>) -> bool {
+    matches!(response, Err(RequestError::Rejected(ErrorCode::FeatureLevel { .. })))
+}
+
 /// Copies a query with its number of messages capped at `max`.
 fn with_message_limit(query: &Query, max: usize) -> Query {
     let mut query = query.clone();
@@ -135,6 +140,9 @@ impl RequestSession {
 
     /// Applies an operation. For [`limits::REQUEST_WINDOW_MS`], a call with the same request id on any server returns
     /// the first result and does nothing, whatever its operation.
+    ///
+    /// If the cluster's feature level is too low for the operation, its [form in the previous
+    /// release](Operation::in_previous_release) is applied instead, if it has one.
     pub async fn operate_with_id(
         &self,
         request_id: RequestId,
@@ -146,10 +154,30 @@ impl RequestSession {
         if let Operation::NackInbox { nack, .. } = &mut operation {
             nack.truncate_error(limits::SHORT_ERROR_BYTES);
         }
-        match self.propose(&Command::Operate { request_id, operation }).await? {
+        let command = Command::Operate { request_id, operation };
+        let mut response = self.propose(&command).await;
+        if is_above_level(&response)
+            && let Command::Operate { operation, .. } = &command
+            && let Some(operation) = operation.in_previous_release()
+        {
+            response = Box::pin(self.propose_or_fall_back(&command, &Command::Operate { request_id, operation })).await;
+        }
+        match response? {
             Response::Operated(outcome) => Ok(outcome),
             _ => Err(RequestError::Unknown),
         }
+    }
+
+    /// Proposes `command` if the cluster's level allows it by now, and otherwise `previous`. The local state may lack a raise of the
+    /// level, after which `previous` would silently lose what the request has stated.
+    async fn propose_or_fall_back(
+        &self,
+        command: &Command<'_>,
+        previous: &Command<'_>,
+    ) -> Result<Response, RequestError> {
+        self.catch_up().await?;
+        let response = self.propose(command).await;
+        if is_above_level(&response) { self.propose(previous).await } else { response }
     }
 
     /// Answers a query. The read is linearizable, and a page may have fewer messages than its limit.

@@ -7,14 +7,16 @@ use bytes::Bytes;
 use restante_proto::limits::usage::Resource;
 use restante_proto::messaging::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::messaging::retention::{Retention, Start};
-use restante_proto::messaging::sharing::{AckAndSend, Address, Delivered, Recipients, ResultHeader, SendOptions};
+use restante_proto::messaging::sharing::{
+    AckAndSend, Address, Delivered, Recipients, ResultHeader, SendOptions, WhenFull,
+};
 use restante_proto::queue::{LeaseStatus, Settlement, Tags};
 use restante_proto::request::command::Command;
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::request::query::{Answer, Query, Stats};
 use restante_proto::wire::client::Reply;
 use restante_proto::wire::frame;
-use restante_proto::{ConsumerId, ErrorCode, Name, Offset, ServerAddress, Tag};
+use restante_proto::{ConsumerId, ErrorCode, FeatureLevel, Name, Offset, ServerAddress, Tag};
 use restante_runtime as runtime;
 use restante_runtime::{Host, RealNetwork};
 use restante_state::Response;
@@ -55,11 +57,16 @@ impl Server {
     }
 
     pub async fn start_with(auth: Option<AuthSettings>, admin: Presented) -> Self {
+        Self::start_at(FeatureLevel::SUPPORTED, auth, admin).await
+    }
+
+    async fn start_at(level: FeatureLevel, auth: Option<AuthSettings>, admin: Presented) -> Self {
         TestRuntime::install(1);
         let address = ServerAddress { name: name("a"), address: "127.0.0.1:1".to_owned() };
         let mut settings = Settings::new(name("a"), address.address.clone(), vec![address]);
         settings.disk_reserve_bytes = 0;
         settings.auth = auth;
+        settings.max_feature_level = level;
         let host = Host { network: Arc::new(RealNetwork), disk: Some(Arc::new(FaultDisk::new())), object_store: None };
         let (broker, supervisor) = Broker::open(settings, host).await.unwrap();
         let running = runtime::spawn(async { supervisor.run(std::future::pending(), async {}).await.unwrap() });
@@ -346,4 +353,28 @@ async fn batch_continues_on_a_new_producer_if_an_administrator_closes_its_own() 
     let (sent, closed) = tokio::join!(session.send_batch(&sender, &sends), close_producers);
     assert!(matches!(closed, Ok(Response::Operated(Outcome::Removed { messages: 1, .. }))), "{closed:?}");
     assert!(sent.as_ref().unwrap().iter().all(Result::is_ok), "{sent:?}");
+}
+
+/// The policy that a queue gets if it subscribes without one in a cluster at `level`.
+async fn default_policy_at(level: FeatureLevel) -> WhenFull {
+    let server = Server::start_at(level, None, Presented::nothing("127.0.0.1:2")).await;
+    until(async || server.session().state().feature_level() == level).await;
+    let of = Address::Queue(name("jobs"));
+    let subscribe = Operation::SetSubscription { subscriber: of.clone(), filter: name("news"), when_full: None };
+    server.session().operate(subscribe).await.unwrap();
+    let query = Query::Subscriptions { of, after: None, limit: 1 };
+    match server.session().query(&query, Duration::ZERO).await.unwrap().answer {
+        Answer::Subscriptions(page) => page.items[0].when_full,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn operation_takes_its_previous_form_below_its_level() {
+    assert_eq!(default_policy_at(FeatureLevel(4)).await, WhenFull::Skip);
+}
+
+#[tokio::test(start_paused = true)]
+async fn operation_keeps_its_form_at_its_level() {
+    assert_eq!(default_policy_at(FeatureLevel::SUPPORTED).await, WhenFull::Reject);
 }
