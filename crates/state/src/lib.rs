@@ -63,6 +63,7 @@ pub use read::overview::{CursorSummary, Oldest, Summary};
 pub use read::scan::{Scan, ScanStep, ScanStop, UnlockedRead};
 pub use read::schedules::ScheduleStop;
 pub use read::standstills::{Standstill, StandstillPlace};
+pub use read::subscribers::{BlockingRoute, Filling, StandstillDetail};
 pub use read::tiers::{TieredPage, TopicStorage};
 pub use read::views::{
     ConsumerKind, ConsumerView, Content, DueSchedule, PendingRun, ProducerView, QueueConsumerView, RegistrationView,

@@ -176,6 +176,21 @@ def leaving_colleague(scene):
 
 
 @standstill
+def filling_subscriber(scene):
+    """A paused queue would soon hold up the publishers of its topic."""
+    scene.run("queue create {name} --max-messages 10")
+    scene.run("queue pause {name}")
+    scene.run("queue subscribe {name} {name}")
+    for _ in range(6):
+        scene.publish(scene.name)
+    scene.reported("subscriber_filling")
+    scene.follow("queue set", N=100_000, SIZE="64MiB")
+    scene.run("queue resume {name}")
+    scene.work()
+    scene.resolved()
+
+
+@standstill
 def expiring(scene):
     """The queue never has an old message. What has expired is lost by the queue's own setting, and must be counted."""
     scene.run("queue create {name} --ttl 10s")

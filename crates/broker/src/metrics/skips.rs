@@ -21,7 +21,7 @@ pub(crate) struct SkippedTarget {
     pub namespace: NamespaceId,
     pub name: Name,
     pub is_queue: bool,
-    /// Whether its routes are suspended. Otherwise it is full.
+    /// Whether no owner of its routes has the permission. Otherwise it is full or has used its share.
     pub is_suspended: bool,
 }
 

@@ -199,8 +199,8 @@ fn offline_session_full(name: &Name, is_group: bool, namespace: Holder<'_>) -> P
         format!("the offline MQTT {what} {name} in {} has skipped messages in the last minute", namespace.name());
     let ending = if is_group { "the sessions of its members" } else { "it" };
     let action = format!(
-        "If it is no longer needed, end {ending} with `restante mqtt end-session{flag}`. To store more, raise \
-         --offline-session-bytes or --offline-bytes with `restante quota set`."
+        "If it is no longer needed, end {ending} with `restante mqtt end-session{flag}`. To store more, raise --offline-bytes with \
+         `restante quota set`, and --offline-session-bytes if that is set."
     );
     problem(Severity::Info, "offline_session_full", None, message, action)
 }
@@ -216,15 +216,16 @@ fn messages_skipped(
         true => (
             "a subscription or a binding is suspended",
             format!(
-                "No owner of that route is enabled and has its permissions. `restante {kind} subscriptions {name}{flag}` and \
+                "No owner of that route has its permissions. `restante {kind} subscriptions {name}{flag}` and \
                  `restante binding list{flag}` show the owners. Repeat the route as a user who has them."
             ),
         ),
         false => (
-            "it is full",
+            "it is full or has used its share",
             format!(
                 "Consume faster, or raise its limits; see `restante {kind} show {name}{flag}`. Someone who may manage the topic or \
-                 the exchange can make publishers wait instead."
+                 the exchange can make publishers wait instead. Copies that are held for a disabled or expired owner are limited by \
+                 a share of --offline-bytes."
             ),
         ),
     };
@@ -357,26 +358,29 @@ impl Findings {
         amounts(&account.usage)
             .filter(|(kind, used, _)| kind.is_some() || *used >= named_from)
             .for_each(|amount| self.check(holder, amount));
-        for (count, what, kind) in [
+        for (count, what, kind, effect) in [
             (
                 account.suspended_objects,
                 "subscriptions, bindings or dead-letter routes",
                 Resource::Subscriptions.name(),
+                "The copies for its subscriptions and bindings are held while it is only disabled or expired, and skipped otherwise. ",
             ),
-            (account.suspended_messages, "delayed messages", Resource::DelayedMessages.name()),
+            (account.suspended_messages, "delayed messages", Resource::DelayedMessages.name(), ""),
         ] {
             if count > 0 {
                 self.add(holder, || {
-                    let message =
-                        format!("{} has suspended {what} ({count}), because it is disabled or lacks their permissions", holder.name());
+                    let message = format!(
+                        "{} has suspended {what} ({count}), because it is disabled, expired or lacks their permissions",
+                        holder.name()
+                    );
                     let owner = match holder {
                         Holder::User { user, .. } => shell_word(user),
                         _ => "NAME".to_owned(),
                     };
                     let flag = holder.namespace_flag();
                     let action = format!(
-                        "Enable it, or give the permissions back; a user of an identity provider must log in again. Or keep them \
-                         working with `restante user hand-over {owner} --to USER{flag}`. Or find them with \
+                        "{effect}Enable it, or give the permissions back; a user of an identity provider must log in again. Or keep \
+                         them working with `restante user hand-over {owner} --to USER{flag}`. Or find them with \
                          `restante usage list {kind}{flag}`, and delete them."
                     );
                     problem(Severity::Warning, "suspended", None, message, action)

@@ -17,6 +17,7 @@ mod schedules;
 pub(crate) mod server_limits;
 mod standstills;
 pub(crate) mod status;
+mod subscribers;
 mod tasks;
 pub(crate) mod usage;
 pub(crate) mod view;

@@ -302,6 +302,8 @@ fn put_queues(page: &mut MetricsPage, queues: &[(Labels, (Stats, QueueDetails))]
         ]
     });
     page.gauges("queue_messages", "Messages in a queue, by state.", None, held);
+    let help = "Messages that are held outside a queue, because the owners of their route are disabled or expired.";
+    page.gauges("queue_suspended_messages", help, None, each(queues, |(stats, _)| stats.suspended));
     let help = "How long a queue has held its oldest message.";
     page.float_gauges("queue_oldest_age", help, Some(Unit::Seconds), each(queues, |(stats, _)| oldest_age(stats)));
     let help = "Consumers of a queue that are connected or polling.";

@@ -10,6 +10,7 @@ use crate::monitoring::explanation::{
     Commands, advice_for, counted, duration, into_sentences, job_name, manual, worker_name,
 };
 use crate::monitoring::health::shell_word;
+use crate::monitoring::subscribers::Subscriber;
 
 /// The severity of a standstill.
 pub(super) fn severity(standstill: &Standstill) -> Severity {
@@ -30,6 +31,13 @@ pub(super) fn describe(mut standstill: Standstill, namespace: &Name) -> Problem 
     let Standstill { count, duration_ms, .. } = standstill;
     let time = duration(duration_ms);
     let (code, queue, (message, advice)) = match &standstill.place {
+        place @ (StandstillPlace::Queue(name) | StandstillPlace::Inbox(name))
+            if let Some(detail) = &standstill.detail =>
+        {
+            let is_queue = matches!(place, StandstillPlace::Queue(_));
+            let (code, message, advice) = Subscriber { name, is_queue, messages: count, commands }.describe(detail);
+            (code, is_queue.then(|| name.clone()), (message, advice))
+        }
         StandstillPlace::Queue(queue) => {
             (standstill.problem.code(), Some(queue.clone()), describe_queue(&standstill, queue, commands))
         }

@@ -49,18 +49,19 @@ impl EffectRouter {
                 is_queue: *is_queue,
                 is_suspended: *is_suspended,
             };
-            if *is_offline && self.metrics.mqtt.offline_skips.record(target.clone(), *messages) {
+            let is_full_session = *is_offline && !*is_suspended;
+            if is_full_session && self.metrics.mqtt.offline_skips.record(target.clone(), *messages) {
                 tracing::warn!(
                     event = %"mqtt_offline_session_full",
                     client = name.as_str(),
-                    "an offline MQTT session has reached --offline-session-bytes or its share of --offline-bytes, and skips new \
+                    "an offline MQTT session has reached its share of --offline-bytes, or --offline-session-bytes, and skips new \
                      messages"
                 );
-            } else if !*is_offline && self.metrics.skips.record(target, *messages) {
+            } else if !is_full_session && self.metrics.skips.record(target, *messages) {
                 tracing::warn!(
                     event = %"messages_skipped",
                     target = name.as_str(),
-                    reason = if *is_suspended { "the routes to it are suspended" } else { "it is full" },
+                    reason = if *is_suspended { "no owner of its routes has the permission" } else { "it is full or has used its share" },
                     "a queue or an inbox misses messages"
                 );
             }

@@ -19,6 +19,7 @@ pub(crate) mod schedules;
 mod search;
 mod sessions;
 pub(crate) mod standstills;
+pub(crate) mod subscribers;
 mod subscriptions;
 pub(crate) mod tiers;
 mod usage;

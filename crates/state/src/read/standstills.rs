@@ -19,8 +19,8 @@ use restante_proto::{Name, Time};
 
 use super::pages::{Reader, is_visible};
 use super::scan::{Scan, ScanStep, ScanStop};
+use super::subscribers::{StandstillDetail, Subscriber, is_full};
 use super::why::Link;
-use crate::catalog::amqp::lengths::Admission;
 use crate::catalog::destination::{Destination, Queue, Role, counted_bytes};
 use crate::catalog::messaging::bridge_end::BRIDGE_BUILD;
 use crate::catalog::queuing::consumers::QueueConsumer;
@@ -73,7 +73,7 @@ pub struct Standstill {
     /// Where it is.
     pub place: StandstillPlace,
     /// What is wrong. An inbox or a cursor has [`QueueProblem::JobStuck`] if its consumer does not ack. A retained topic has
-    /// [`QueueProblem::QueueFull`] if it is at or near a quota.
+    /// [`QueueProblem::QueueFull`] if it is at or near a quota. With a [`Self::detail`], this is the problem whose mute applies.
     pub problem: QueueProblem,
     /// Number of the messages that it concerns. For [`QueueProblem::JobsFailing`] it counts failed deliveries, and for
     /// [`QueueProblem::DeadLettersHigh`] and for a retained topic percent.
@@ -86,6 +86,8 @@ pub struct Standstill {
     pub is_minor: bool,
     /// Whether an operator has muted it.
     pub is_muted: bool,
+    /// Set if it concerns the routes to a subscriber.
+    pub detail: Option<StandstillDetail>,
 }
 
 /// A worker's process. See [`QueueConsumer::process`].
@@ -139,12 +141,23 @@ impl Examiner<'_, '_> {
             && destination
                 .queue()
                 .is_none_or(|queue| queue.dead_letters_in.is_none() && destination.inbox.used_slots() == 0);
+        let is_subscribed_queue = destination.role == Role::Queue && destination.config.is_some();
         // The broker reports the problems of a bridge from its description.
-        if is_idle || destination.bridge().is_some() || !self.step.shows(self.grants, destination) {
+        if (is_idle && !is_subscribed_queue)
+            || destination.bridge().is_some()
+            || !self.step.shows(self.grants, destination)
+        {
             return Ok(());
         }
-        if destination.role == Role::Topic {
-            self.examine_quota(destination);
+        if is_subscribed_queue && let Some(detail) = self.subscriber(destination).unstated_skip() {
+            self.report_subscriber(destination, QueueProblem::MessagesSkipped, detail);
+        }
+        if is_idle {
+            return Ok(());
+        }
+        match destination.role {
+            Role::Topic => self.examine_quota(destination),
+            _ => self.examine_room(destination)?,
         }
         match destination.queue() {
             Some(queue) => self.examine_queue(destination, queue),
@@ -163,7 +176,25 @@ impl Examiner<'_, '_> {
         self.now.0.saturating_sub(time.max(self.reader.catalog.loaded_at).0)
     }
 
+    fn subscriber<'s>(&'s mut self, of: &'s Destination) -> Subscriber<'s> {
+        Subscriber { reader: self.reader, of, now: self.now, step: self.step }
+    }
+
     fn report(&mut self, of: &Destination, problem: QueueProblem, count: u64, duration_ms: u64, root: Option<Step>) {
+        let standstill = Standstill { duration_ms, root: root.map(Box::new), ..self.standstill(of, problem, count) };
+        (self.visit)(standstill);
+    }
+
+    fn report_subscriber(&mut self, of: &Destination, problem: QueueProblem, detail: StandstillDetail) {
+        let standstill = Standstill {
+            is_minor: matches!(detail, StandstillDetail::UnstatedSkip { .. }),
+            detail: Some(detail),
+            ..self.standstill(of, problem, of.inbox.used_slots())
+        };
+        (self.visit)(standstill);
+    }
+
+    fn standstill(&self, of: &Destination, problem: QueueProblem, count: u64) -> Standstill {
         let is_minor = match problem {
             QueueProblem::JobsSuspected => true,
             QueueProblem::JobsDeclined => self.reader.catalog.declined_by_all(of).next().is_none(),
@@ -176,7 +207,7 @@ impl Examiner<'_, '_> {
             None if of.role == Role::Topic => (StandstillPlace::Topic(of.name.clone()), false),
             None => (StandstillPlace::Inbox(of.name.clone()), false),
         };
-        (self.visit)(Standstill { place, problem, count, duration_ms, root: root.map(Box::new), is_minor, is_muted });
+        Standstill { place, problem, count, duration_ms: 0, root: None, is_minor, is_muted, detail: None }
     }
 
     fn describe(&mut self, link: Link) -> io::Result<Step> {
@@ -194,6 +225,18 @@ impl Examiner<'_, '_> {
         } else if client.inbox.connected_server().is_some() && client.messages() > 0 && stalled_ms >= STANDSTILL_MS {
             self.report(client, QueueProblem::JobStuck, client.messages(), stalled_ms, None);
         }
+    }
+
+    /// Reports a queue that is full, and a queue or an inbox that will make the publishers of its topics wait.
+    fn examine_room(&mut self, of: &Destination) -> io::Result<()> {
+        let catalog = self.reader.catalog;
+        let Some(key) = catalog.owner_of(of.log_id()) else { return Ok(()) };
+        if let Some(filling) = self.subscriber(of).filling(key)? {
+            self.report_subscriber(of, QueueProblem::QueueFull, StandstillDetail::Filling(filling));
+        } else if of.role == Role::Queue && !catalog.is_offline(key) && is_full(catalog, key) {
+            self.report(of, QueueProblem::QueueFull, of.inbox.used_slots(), 0, None);
+        }
+        Ok(())
     }
 
     /// Reports a retained topic by how much of its quota it would use with one more message of its usual size.
@@ -226,6 +269,7 @@ impl Examiner<'_, '_> {
                     root: None,
                     is_minor: false,
                     is_muted: false,
+                    detail: None,
                 });
             }
         }
@@ -279,15 +323,6 @@ impl Examiner<'_, '_> {
     /// Reports the conditions that need no time to tell.
     fn examine_limits(&mut self, of: &Destination, queue: &Queue) {
         let catalog = self.reader.catalog;
-        if let Some(key) = catalog.owner_of(of.log_id()).filter(|key| !catalog.is_offline(*key)) {
-            let usual_bytes = of.inbox.used_bytes() / of.inbox.used_slots().max(1);
-            let is_at_length_limit = matches!(catalog.admission_by_length(key, 1, false), Admission::Refuse);
-            // A dead-letter queue takes dead letters beyond its limits.
-            let is_full = catalog.is_full(key, usual_bytes, 0) && !catalog.destinations.is_dead_letter_queue(of);
-            if is_full || is_at_length_limit {
-                self.report(of, QueueProblem::QueueFull, of.inbox.used_slots(), 0, None);
-            }
-        }
         let declined_by_all = catalog.declined_by_all(of).map(|lane| lane.ready).sum();
         let declined_by_some =
             queue.declined.iter().filter(|lane| lane.builds != [BRIDGE_BUILD]).map(|lane| lane.ready).sum();

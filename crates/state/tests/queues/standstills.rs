@@ -3,15 +3,15 @@
 use restante_proto::limits::STANDSTILL_MS;
 use restante_proto::messaging::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::messaging::retention::{Retention, Start};
-use restante_proto::messaging::sharing::{SendOptions, Target};
+use restante_proto::messaging::sharing::{Address, Overflow, SendOptions, Target, WhenFull};
 use restante_proto::queue::controls::{PauseTarget, QueueProblem};
 use restante_proto::queue::{Nack, PrefetchChange, QueueSetting, RateLimit, RetrySetting, Settlement};
 use restante_proto::request::command::{Command, TASK};
 use restante_proto::request::operation::Operation;
-use restante_proto::routing::{QueueDeclaration, RoutingChange, Value};
+use restante_proto::routing::{Binding, BindingTarget, QueueDeclaration, RoutingChange, Value};
 use restante_proto::security::permission::Grants;
-use restante_proto::{ConsumerId, Epoch, NamespaceId, Tag, Time};
-use restante_state::{Scan, Standstill, StandstillPlace};
+use restante_proto::{ConsumerId, Epoch, FeatureLevel, NamespaceId, Tag, Time};
+use restante_state::{BlockingRoute, Filling, Scan, Standstill, StandstillDetail, StandstillPlace};
 
 use super::fixture::{EVENTS, Fixture, JOBS, name};
 use super::incidents::{RENEW, queue_with};
@@ -84,6 +84,19 @@ impl Fixture {
             ("x-dead-letter-routing-key", Value::Text("target".into())),
         ];
         self.declare("jobs", &arguments);
+    }
+
+    /// Subscribes the queue `jobs` to the topic `events`.
+    fn subscribe_jobs(&mut self, when_full: Option<WhenFull>) {
+        let subscriber = Address::Queue(name("jobs"));
+        self.operate(Operation::SetSubscription { subscriber, filter: name("events"), when_full }).expect("a queue");
+    }
+
+    fn filling(&self) -> Option<Filling> {
+        self.standstills().into_iter().find_map(|standstill| match standstill.detail {
+            Some(StandstillDetail::Filling(filling)) => Some(filling),
+            _ => None,
+        })
     }
 
     /// Registers the client `bob`, and sends it a message.
@@ -380,4 +393,130 @@ fn topic_is_reported_before_its_quota_rejects_publishes() {
     assert_eq!(percents, [vec![], topic(75), topic(105)]);
     fixture.retain(Some(Retention { max_bytes: Some(1 << 20), ..Retention::default() }));
     assert_eq!(fixture.problems(), []);
+}
+
+/// With the queue `jobs`, which has the default subscription to `events`. It is paused, so that it lacks no consumer.
+fn paused_subscriber(settings: &[QueueSetting]) -> Fixture {
+    let mut fixture = queue_with(&[settings, &[QueueSetting::Paused(true)]].concat());
+    fixture.subscribe_jobs(None);
+    fixture
+}
+
+#[test]
+fn subscriber_is_reported_from_half_of_its_limit_and_once_when_it_is_full() {
+    let mut fixture = paused_subscriber(&[QueueSetting::MaxMessages(Some(10))]);
+    fixture.send_runs(EVENTS, &[""; 4]);
+    assert_eq!(fixture.problems(), []);
+    fixture.send_runs(EVENTS, &[""]);
+    let found = fixture.filling().expect("a problem");
+    assert_eq!((found.route, found.percent), (BlockingRoute::Subscription("events".into()), 50));
+    assert!(found.left_ms.is_some() && !found.is_full);
+    fixture.advance(2 * STANDSTILL_MS);
+    assert_eq!(fixture.filling().map(|it| it.left_ms), Some(None));
+
+    let problem = Some(QueueProblem::QueueFull);
+    fixture.operate(Operation::MuteProblem { queue: name("jobs"), problem, muted: true, duration_ms: None }).unwrap();
+    assert!(fixture.standstills()[0].is_muted);
+    fixture.send_runs(EVENTS, &[""; 5]);
+    assert_eq!(
+        (fixture.problems(), fixture.filling().map(|it| it.is_full)),
+        (vec![QueueProblem::QueueFull], Some(true))
+    );
+}
+
+#[test]
+fn old_backlog_is_reported_while_it_would_reach_the_limit_within_a_day() {
+    let publish = |fixture: &mut Fixture| _ = fixture.send_runs(EVENTS, &[""]);
+    let mut fixture = paused_subscriber(&[QueueSetting::MaxMessages(Some(1000))]);
+    fixture.await_problem(QueueProblem::QueueFull, publish);
+    assert_eq!(fixture.filling().and_then(|it| it.left_ms), Some(994 * STEP_MS));
+    fixture.advance(STANDSTILL_MS);
+    assert_eq!(fixture.problems(), []);
+
+    paused_subscriber(&[QueueSetting::MaxMessages(Some(100_000))]).assert_quiet(publish);
+    let expiring = [QueueSetting::MaxMessages(Some(1000)), QueueSetting::TtlMs(Some(2 * STANDSTILL_MS))];
+    paused_subscriber(&expiring).assert_quiet(publish);
+}
+
+#[test]
+fn burst_behind_one_old_message_raises_nothing() {
+    let mut fixture = paused_subscriber(&[QueueSetting::MaxMessages(Some(100_000))]);
+    fixture.send_runs(EVENTS, &[""]);
+    fixture.advance(10 * STANDSTILL_MS);
+    fixture.send_runs(EVENTS, &[""; 200]);
+    assert_eq!(fixture.problems(), []);
+}
+
+#[test]
+fn subscriber_that_drains_raises_nothing() {
+    let mut fixture = queue_with(&[QueueSetting::MaxMessages(Some(10))]);
+    fixture.subscribe_jobs(None);
+    fixture.send_runs(EVENTS, &[""; 9]);
+    fixture.advance(2 * STEP_MS);
+    assert_eq!(fixture.problems(), [QueueProblem::QueueFull]);
+    let consumer = fixture.worker("jobs", 1, 1);
+    fixture.ack_all(consumer);
+    assert_eq!(fixture.problems(), []);
+}
+
+#[test]
+fn subscriber_that_makes_no_publisher_wait_raises_nothing() {
+    let mut fixture = paused_subscriber(&[QueueSetting::MaxMessages(Some(10))]);
+    fixture.send_runs(EVENTS, &[""; 6]);
+    assert_eq!(fixture.problems(), [QueueProblem::QueueFull]);
+    fixture.subscribe_jobs(Some(WhenFull::Skip));
+    assert_eq!(fixture.problems(), []);
+    fixture.subscribe_jobs(Some(WhenFull::Reject));
+    fixture.update(QueueSetting::Overflow(Overflow::DropOldest)).unwrap();
+    assert_eq!(fixture.problems(), []);
+}
+
+#[test]
+fn queue_on_amq_topic_is_reported_by_its_length_limit_unless_it_skips() {
+    for (when_full, expected) in [(None, Some(BlockingRoute::Binding)), (Some("skip"), None)] {
+        let mut fixture = Fixture::new();
+        let overflow = Value::Text("reject-publish".into());
+        fixture.declare("jobs", &[("x-max-length", Value::Integer(10)), ("x-overflow", overflow)]);
+        let arguments = when_full.into_iter().map(|it| ("x-when-full".to_owned(), Value::Text(it.into()))).collect();
+        let target = BindingTarget::Queue(name("jobs"));
+        let binding = Binding { source: name("amq.topic"), target, key: "#".to_owned(), arguments };
+        let change = Box::new(RoutingChange::Bind(binding));
+        fixture.operate(Operation::Routing { connection: None, change }).unwrap();
+        fixture.send_runs(JOBS, &[""; 5]);
+        assert_eq!(fixture.filling().map(|it| it.route), expected);
+    }
+}
+
+#[test]
+fn inbox_is_reported_only_if_it_rejects_publishes() {
+    let mut fixture = Fixture::new();
+    fixture.limit_logs_to(10);
+    fixture.fill_inbox();
+    fixture.send_singly(Target::Client("bob"), SendOptions::default(), "", 6);
+    for (when_full, expected) in [(None, None), (Some(WhenFull::Reject), Some(StandstillPlace::Inbox(name("bob"))))] {
+        let subscriber = Address::Inbox(name("bob"));
+        fixture.operate(Operation::SetSubscription { subscriber, filter: name("events"), when_full }).unwrap();
+        assert_eq!(fixture.standstills().pop().map(|it| it.place), expected);
+    }
+}
+
+#[test]
+fn unstated_skip_of_an_empty_queue_is_a_note_until_someone_chooses() {
+    let subscribed_at = |level| {
+        let mut fixture = Fixture::at_level(level);
+        fixture.create("jobs", &[]);
+        let subscriber = Address::Queue(name("jobs"));
+        fixture
+            .operate(Operation::Subscribe { subscriber, filter: name("events"), when_full: WhenFull::Skip })
+            .unwrap();
+        fixture
+    };
+    assert_eq!(subscribed_at(FeatureLevel(4)).problems(), []);
+    for choice in [WhenFull::Skip, WhenFull::Reject] {
+        let mut fixture = subscribed_at(FeatureLevel::SUPPORTED);
+        let found = Vec::from_iter(fixture.standstills().into_iter().map(|it| (it.detail, it.is_minor)));
+        assert_eq!(found, [(Some(StandstillDetail::UnstatedSkip { filter: "events".into() }), true)]);
+        fixture.subscribe_jobs(Some(choice));
+        assert_eq!(fixture.problems(), []);
+    }
 }
