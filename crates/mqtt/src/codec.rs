@@ -212,17 +212,18 @@ pub(crate) fn is_allowed(text: &str) -> bool {
     !text.chars().any(|it| it.is_control() || is_noncharacter(it.into()))
 }
 
-/// Removes the reason string of a packet, and returns whether it had one.
-fn remove_reason(packet: &mut Packet) -> bool {
-    let reason = match packet {
-        Packet::Connack(packet) => &mut packet.properties.reason_string,
-        Packet::Puback(packet) => &mut packet.properties.reason_string,
-        Packet::Pubrec(packet) => &mut packet.properties.reason_string,
-        Packet::Suback(packet) => &mut packet.properties.reason_string,
-        Packet::Disconnect(packet) => &mut packet.properties.reason_string,
+/// Removes the reason string of a packet, and the user properties of a publish ack. Returns whether it had any.
+fn remove_problem_information(packet: &mut Packet) -> bool {
+    let (reason, user_properties) = match packet {
+        Packet::Connack(packet) => (&mut packet.properties.reason_string, None),
+        Packet::Puback(packet) => (&mut packet.properties.reason_string, Some(&mut packet.properties.user_properties)),
+        Packet::Pubrec(packet) => (&mut packet.properties.reason_string, Some(&mut packet.properties.user_properties)),
+        Packet::Suback(packet) => (&mut packet.properties.reason_string, None),
+        Packet::Disconnect(packet) => (&mut packet.properties.reason_string, None),
         _ => return false,
     };
-    reason.take().is_some()
+    let had_user_properties = user_properties.is_some_and(|all| !std::mem::take(all).is_empty());
+    reason.take().is_some() || had_user_properties
 }
 
 /// Encodes the packets for one client, within the limits that its CONNECT has set.
@@ -294,18 +295,28 @@ impl Encoder {
         true
     }
 
+    /// Like [`Self::put_publish`], with `extra` as the last user property. That is left out if the message only fits without it.
+    pub(crate) fn put_publish_with(&mut self, publish: v5::Publish, extra: Option<v5::UserProperty>) -> bool {
+        let is_sent = extra.is_some_and(|extra| {
+            let mut extended = publish.clone();
+            extended.properties.user_properties.push(extra);
+            self.put_publish(extended)
+        });
+        is_sent || self.put_publish(publish)
+    }
+
     /// Appends a packet. Returns `false` if it is too large for the client, or its version has no such packet.
     pub fn put(&mut self, packet: impl Into<Packet>) -> bool {
         let mut packet = packet.into();
         if !self.wants_problems && !matches!(packet, Packet::Connack(_) | Packet::Disconnect(_)) {
-            remove_reason(&mut packet);
+            remove_problem_information(&mut packet);
         }
         let is_publish = matches!(packet, Packet::Publish(_));
         let encoded = match self.protocol {
             Protocol::V500 if packet.encode_len().is_ok_and(|bytes| bytes <= self.packet_bytes_max) => {
                 packet.encode().ok()
             }
-            Protocol::V500 => return remove_reason(&mut packet) && self.put(packet),
+            Protocol::V500 => return remove_problem_information(&mut packet) && self.put(packet),
             protocol => downgrade(packet, protocol).and_then(|packet| encode_v3(&packet)),
         };
         let Some(encoded) = encoded else { return false };

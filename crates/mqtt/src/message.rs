@@ -30,6 +30,16 @@ const PAYLOAD_FORMAT: &str = "mqtt-payload-format";
 const CORRELATION_DATA: &str = "mqtt-correlation-data";
 const USER_PREFIX: &str = "mqtt-user-";
 
+/// The user property of a PUBLISH that has the number of messages which its subscriber has missed.
+pub(crate) const MISSED: &str = "restante-missed";
+/// The user property of a PUBACK or a PUBREC that has the number of subscribers which have missed the message.
+pub(crate) const SKIPPED: &str = "restante-skipped";
+
+/// The user property `name` with `count` in decimal, unless that is 0.
+pub(crate) fn count_property(name: &str, count: u64) -> Option<UserProperty> {
+    (count > 0).then(|| UserProperty { name: name.into(), value: count.to_string().into() })
+}
+
 /// An application message, without what belongs to one transfer of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Message {

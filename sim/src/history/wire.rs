@@ -11,8 +11,9 @@ use super::{Label, brief};
 /// An event on the current socket of an MQTT connection. Packets of MQTT 3 appear as those of MQTT 5.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Wire {
-    /// The client opened a socket to this server and sent its CONNECT. Without a CONNACK, it opens another.
-    Opened(String, mqtt_proto::Protocol),
+    /// The client opened a socket to this server and sent its CONNECT. Without a CONNACK, it opens another. The flag is its
+    /// Request Problem Information.
+    Opened(String, mqtt_proto::Protocol, bool),
     /// The client queued a packet for writing.
     Sent(Box<Packet>),
     /// The client read a packet. It reads as fast as they arrive.
@@ -49,7 +50,7 @@ impl Wire {
 impl fmt::Display for Wire {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Opened(server, version) => write!(f, "sends a {version:?} CONNECT to {server}"),
+            Self::Opened(server, version, _) => write!(f, "sends a {version:?} CONNECT to {server}"),
             Self::Sent(packet) => write!(f, "sends {}", Self::describe(packet)),
             Self::Received(packet) => write!(f, "reads {}", Self::describe(packet)),
             Self::Closed(Hangup::Server) => f.write_str("finds its socket closed"),

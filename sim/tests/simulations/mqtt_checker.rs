@@ -43,6 +43,10 @@ fn sessions(change: fn(&mut SessionOptions)) -> Corruption {
     })
 }
 
+fn count(name: &str) -> v5::UserProperty {
+    v5::UserProperty { name: name.into(), value: "1".into() }
+}
+
 fn corruptions() -> Vec<(&'static str, Corruption)> {
     use v5::{ConnectReasonCode as Connack, DisconnectReasonCode as Disconnect, PubackReasonCode as Puback};
     vec![
@@ -53,6 +57,14 @@ fn corruptions() -> Vec<(&'static str, Corruption)> {
         ("a send is not its PUBLISH", packets!(Sent, Packet::Publish(it) => it.retain = false)),
         ("without a new PUBLISH", without!(Sent, Publish)),
         ("is not its outcome", packets!(Received, Packet::Puback(it) => it.reason_code = Puback::NotAuthorized)),
+        (
+            "misstates the skipped",
+            packets!(Received, Packet::Puback(it) => it.properties.user_properties.push(count("restante-skipped"))),
+        ),
+        (
+            "does not follow",
+            packets!(Received, Packet::Publish(it) => it.properties.user_properties.push(count("restante-missed"))),
+        ),
         ("released without a PUBREL", without!(Sent, Pubrel)),
         ("is not in the log", packets!(Sent, Packet::Subscribe(it) => it.topics[0].1.no_local ^= true)),
         ("wrong reason code", packets!(Received, Packet::Suback(it) => it.topics.clear())),

@@ -15,7 +15,7 @@ use rustc_hash::FxHashMap;
 
 use crate::codec::Encoder;
 use crate::failure::{Failure, reason_string};
-use crate::message::Message;
+use crate::message::{Message, SKIPPED, count_property};
 
 /// The highest topic alias that a client may use.
 pub(crate) const TOPIC_ALIAS_MAX: u16 = 64;
@@ -162,14 +162,20 @@ impl Inbound {
         Ok(())
     }
 
-    fn ack(&mut self, id: QosPid, output: &mut Encoder) {
+    /// Acks a publish that `skipped` subscribers have missed.
+    fn ack(&mut self, id: QosPid, skipped: u32, output: &mut Encoder) {
+        let user_properties = || Vec::from_iter(count_property(SKIPPED, skipped.into()));
         // "No matching subscribers" is optional, and MQTT.js reports it as an error for QoS 2.
         match id {
             QosPid::Level0 => {}
-            QosPid::Level1(id) => _ = output.put(v5::Puback::new_success(id)),
+            QosPid::Level1(id) => {
+                let properties = v5::PubackProperties { user_properties: user_properties(), ..Default::default() };
+                output.put(v5::Puback { properties, ..v5::Puback::new_success(id) });
+            }
             QosPid::Level2(id) => {
                 self.received.insert(id.value(), true);
-                output.put(v5::Pubrec::new_success(id));
+                let properties = v5::PubrecProperties { user_properties: user_properties(), ..Default::default() };
+                output.put(v5::Pubrec { properties, ..v5::Pubrec::new_success(id) });
             }
         }
     }
@@ -177,7 +183,11 @@ impl Inbound {
     fn answer(&mut self, id: QosPid, outcome: SendOutcome, output: &mut Encoder) -> Result<(), Failure> {
         use v5::{PubackReasonCode as Ack, PubrecReasonCode as Rec};
         let SendOutcome::Rejected(rejection) = outcome else {
-            self.ack(id, output);
+            let skipped = match outcome {
+                SendOutcome::Reached { full, .. } | SendOutcome::Retained { full, .. } => full,
+                _ => 0,
+            };
+            self.ack(id, skipped, output);
             return Ok(());
         };
         let reason = match (rejection, self.publisher.denial()) {
@@ -197,7 +207,7 @@ impl Inbound {
         let is_silent = self.silences_denials && code == Code::NotAuthorized;
         match id {
             QosPid::Level0 if is_silent || code != Code::NotAuthorized => {}
-            _ if is_silent && output.protocol != Protocol::V500 => self.ack(id, output),
+            _ if is_silent && output.protocol != Protocol::V500 => self.ack(id, 0, output),
             // Many clients take any PUBACK for a success. Closing makes them send the message again, which helps unless
             // the rejection is permanent. MQTT 3 has no other way to reject one.
             QosPid::Level0 => return Err(Failure::new(code, reason)),

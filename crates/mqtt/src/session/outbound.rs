@@ -29,7 +29,7 @@ use super::leases::Shared;
 use super::relayed::RelayedQueue;
 use super::subscriptions::{Match, Options, Subscriptions};
 use crate::codec::Encoder;
-use crate::message::Message;
+use crate::message::{MISSED, Message, count_property};
 use crate::topic::topic_name;
 
 /// Packet ids up to this one are for the inbox, and the others for leases.
@@ -351,7 +351,8 @@ impl Outbound {
             payload,
             properties,
         });
-        if !publish.is_some_and(|publish| output.put_publish(publish)) {
+        let gap = delivery.history.as_ref().and_then(|history| count_property(MISSED, history.missed));
+        if !publish.is_some_and(|publish| output.put_publish_with(publish, gap)) {
             // `Nack::DeadLetter` would count as a consumer's rejection, after which a dead-letter exchange may route the message
             // back to its queue. The server would then repeat that without end.
             let error = Some("the message is too large for the MQTT client, or MQTT forbids its topic".to_owned());

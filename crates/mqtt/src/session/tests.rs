@@ -4,7 +4,7 @@ use mqtt_proto::{Pid, QoS, QosPid};
 use restante_proto::messaging::consumer::{Attached, ConsumerLink};
 use restante_proto::messaging::session::SessionSubscription;
 use restante_proto::messaging::sharing::WhenFull;
-use restante_proto::queue::{Settlement, Tags};
+use restante_proto::queue::{History, Settlement, Tags};
 use restante_proto::request::command::{Command, encode_content};
 use restante_proto::wire::client::{Delivery, OutcomeRun};
 use restante_proto::{Epoch, Id, NamespaceId, Offset, SendAck, SendOutcome, Sequence, Tag, Timestamp};
@@ -19,6 +19,10 @@ fn name(text: &str) -> Name {
 
 /// A session that subscribes to everything at QoS 2.
 fn session() -> MqttSession {
+    session_with(&v5::ConnectProperties::default())
+}
+
+fn session_with(properties: &v5::ConnectProperties) -> MqttSession {
     let terms = Terms {
         client: name("c"),
         server: name("a"),
@@ -45,7 +49,7 @@ fn session() -> MqttSession {
         superseded: Vec::new(),
         replays: Vec::new(),
     };
-    MqttSession::new(terms, &state, Encoder::new(Protocol::V500, &Default::default()), restante_runtime::now())
+    MqttSession::new(terms, &state, Encoder::new(Protocol::V500, properties), restante_runtime::now())
 }
 
 impl MqttSession {
@@ -64,6 +68,10 @@ impl MqttSession {
 
     /// Delivers a message from the inbox, or leases it to `consumer` with its offset as the tag.
     fn deliver_from(&mut self, consumer: Option<Id>, topic: &str, offset: u64, qos: &str) {
+        self.deliver_with_gap(consumer, topic, offset, qos, 0);
+    }
+
+    fn deliver_with_gap(&mut self, consumer: Option<Id>, topic: &str, offset: u64, qos: &str, missed: u64) {
         let content = encode_content(&vec![("mqtt-qos".to_owned(), qos.to_owned())], b"x");
         let delivery = Delivery {
             offset: Offset(offset),
@@ -78,7 +86,7 @@ impl MqttSession {
             receipt: None,
             ttl_ms: None,
             priority: 0,
-            history: None,
+            history: (missed > 0).then(|| Box::new(History { missed, ..History::default() })),
         };
         let reply = match consumer {
             Some(consumer) => {
@@ -352,4 +360,40 @@ fn replay_with_too_many_unacked_steps_keeps_the_connection_and_is_retried() {
     session.reply(Reply::Rejected { request_id, error_code: ErrorCode::TooManySubscriptions { limit: 1 } });
     assert_eq!(session.ending, None);
     only_request(&mut session);
+}
+
+fn user_property(name: &str, value: &str) -> Vec<v5::UserProperty> {
+    vec![v5::UserProperty { name: name.into(), value: value.into() }]
+}
+
+#[test]
+fn gap_is_reported_unless_its_message_only_fits_without_that() {
+    for (max_packet_size, expected) in [(None, user_property("restante-missed", "7")), (Some(16), Vec::new())] {
+        let mut session = session_with(&v5::ConnectProperties { max_packet_size, ..Default::default() });
+        session.deliver_with_gap(None, "t", 1, "1", 7);
+        let [Packet::Publish(publish)] = &session.sent()[..] else { panic!("expected one PUBLISH") };
+        assert_eq!((&publish.properties.user_properties, publish.dup), (&expected, false));
+    }
+}
+
+#[test]
+fn publish_ack_counts_the_skipped_subscribers_if_the_client_allows_that() {
+    let silent = v5::ConnectProperties { request_problem_info: Some(false), ..Default::default() };
+    let small = v5::ConnectProperties { max_packet_size: Some(16), ..Default::default() };
+    let count = user_property("restante-skipped", "2");
+    for (properties, expected) in [(Default::default(), count), (silent, Vec::new()), (small, Vec::new())] {
+        for qos_pid in [QosPid::Level1(Pid::default()), QosPid::Level2(Pid::default())] {
+            let mut session = session_with(&properties);
+            session.receive(v5::Publish::new(qos_pid, "t".try_into().unwrap(), Bytes::new()));
+            assert_eq!(session.take_commands().len(), 1);
+            let outcomes = vec![OutcomeRun::from(SendAck::new(SendOutcome::Reached { inboxes: 1, full: 2 }, Id(9)))];
+            session.reply(Reply::PublishAcks { producer: Id(2), first: Sequence(1), outcomes });
+            let found = match &session.sent()[..] {
+                [Packet::Puback(ack)] => (ack.reason_code as u8, ack.properties.user_properties.clone()),
+                [Packet::Pubrec(ack)] => (ack.reason_code as u8, ack.properties.user_properties.clone()),
+                other => panic!("expected one ack, but got {other:?}"),
+            };
+            assert_eq!(found, (0, expected.clone()));
+        }
+    }
 }

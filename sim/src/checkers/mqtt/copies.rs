@@ -13,7 +13,7 @@ use restante_proto::request::command::{Command, decode_content};
 use restante_proto::routing::headers::COPY_KEY;
 use restante_proto::{Id, Name, Offset};
 
-use super::mapping::{publish_of, qos_pid, topic_of};
+use super::mapping::{MISSED, count_property, publish_of, qos_pid, topic_of};
 use super::stay::Logged;
 use super::subscriptions::{Options, Version};
 use super::{Checked, Pair};
@@ -33,6 +33,8 @@ pub(super) struct Held<'a> {
     pub subscriptions: Option<BTreeMap<Source, SessionSubscription>>,
     /// Whether an earlier consumer of the inbox may have received it.
     pub is_redelivered: bool,
+    /// The size of the gap that it reports.
+    pub missed: u64,
     /// The position of the log entry from which the connection holds it.
     pub since: usize,
     /// The position of the entry that took it away.
@@ -115,12 +117,13 @@ impl<'a> Pair<'a> {
         let end = stay.end.map_or(ledger.len(), |end| end.position);
         let last = stay.commands.last().map_or(0, |it| it.position).max(end).max(self.socket.closed.applied);
         for (position, entry) in ledger.iter().enumerate().take(last + 1).skip(stay.attach.position) {
-            let new = |stored, source| Held {
+            let new = |stored: &'a Stored, source| Held {
                 stored,
                 is_leased: true,
                 source,
                 subscriptions: None,
                 is_redelivered: false,
+                missed: stored.history.missed,
                 since: position,
                 until: None,
                 stopped: None,
@@ -170,6 +173,12 @@ impl<'a> Pair<'a> {
                     });
                 }
             }
+        }
+        // The gap of a message in the inbox can grow until the message may have been sent, and must not change after that.
+        for ((_, offset), held) in held.iter_mut().filter(|(_, held)| !held.is_leased) {
+            let state = &ledger[held.until.map_or(end, |until| until.min(end)) - 1].state;
+            let stored = state.destinations.get(&inbox).and_then(|it| it.messages.get(&Offset(*offset)));
+            held.missed = stored.map_or(held.missed, |it| it.history.missed);
         }
         for logged in &stay.commands {
             for (key, disposition) in self.dispositions(logged) {
@@ -291,10 +300,22 @@ impl<'a> Pair<'a> {
         if !self.socket.is_v5() {
             publish.properties = PublishProperties::default();
         }
-        // A topic alias can make it fit. The client checks the size of what arrives.
-        let bytes = Packet::Publish(publish.clone()).encode_len().unwrap_or(usize::MAX);
-        let is_too_large = self.socket.options.max_packet_bytes.is_some_and(|limit| bytes > limit as usize);
-        [Duty::Send(Box::new(publish))].into_iter().chain(is_too_large.then_some(unsendable)).collect()
+        let with_gap = count_property(MISSED, if self.socket.is_v5() { held.missed } else { 0 }).map(|gap| {
+            let mut publish = publish.clone();
+            publish.properties.user_properties.push(gap);
+            publish
+        });
+        // A packet that is too large loses its gap first. A topic alias can make it fit, and the client checks the size of what arrives.
+        let mut duties = Vec::new();
+        for publish in with_gap.into_iter().chain([publish]) {
+            let bytes = Packet::Publish(publish.clone()).encode_len().unwrap_or(usize::MAX);
+            duties.push(Duty::Send(Box::new(publish)));
+            if self.socket.options.max_packet_bytes.is_none_or(|limit| bytes <= limit as usize) {
+                return duties;
+            }
+        }
+        duties.push(unsendable);
+        duties
     }
 
     /// The least and the most milliseconds that a message with a TTL had left if the server handled it shortly before `at`.

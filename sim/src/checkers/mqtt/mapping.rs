@@ -11,6 +11,16 @@ use restante_proto::messaging::sharing::{Address, LastValue, SendOptions};
 use restante_proto::messaging::topic::{Levels, Spelling};
 use restante_proto::request::command::Headers;
 
+/// The last user property of a PUBLISH that reports a gap.
+pub(crate) const MISSED: &str = "restante-missed";
+/// The user property of the ack of a publish that subscribers have missed.
+pub(crate) const SKIPPED: &str = "restante-skipped";
+
+/// The user property that reports `count`. There is none for 0.
+pub(crate) fn count_property(name: &str, count: u64) -> Option<UserProperty> {
+    (count > 0).then(|| UserProperty { name: name.into(), value: count.to_string().into() })
+}
+
 /// Whether MQTT allows `text` in a string.
 fn is_text(text: &str) -> bool {
     !text.chars().any(|it| it.is_control() || matches!(it, '\u{fdd0}'..='\u{fdef}') || it as u32 & 0xffff >= 0xfffe)

@@ -11,7 +11,7 @@ use restante_proto::messaging::sharing::{SendOptions, Target};
 use restante_proto::request::command::{Command, decode_content, encode_content};
 use restante_proto::{ErrorCode, SendOutcome, SendRejection};
 
-use super::mapping::{address_of, headers_of, options_of};
+use super::mapping::{SKIPPED, address_of, count_property, headers_of, options_of};
 use super::socket::{Moment, ack_of, first_after};
 use super::stay::Logged;
 use super::{Checked, Pair};
@@ -142,6 +142,7 @@ impl<'a> Pair<'a> {
                         self.violation(guarantee, acked.at, "the ack of a PUBLISH is not its outcome", details);
                     return Err(violation.answers(format!("{expected:x?}"), format!("{code:#x}")));
                 }
+                self.check_skipped(acked, outcomes[&sequence].1)?;
             }
             previous =
                 self.own_relays().filter(|it| it.run.after.0 < sequence).map(|it| it.at).fold(previous, Ord::max);
@@ -152,6 +153,28 @@ impl<'a> Pair<'a> {
             previous = done.unwrap_or(self.socket.closed.at);
         }
         self.check_releases()
+    }
+
+    /// The ack at `acked` says how many subscribers have missed its message. It fits the smallest Maximum Packet Size.
+    fn check_skipped(&self, acked: Moment, outcome: SendOutcome) -> Checked {
+        let skipped = match outcome {
+            SendOutcome::Reached { full, .. } | SendOutcome::Retained { full, .. } if self.socket.wants_problems => {
+                full
+            }
+            _ => 0,
+        };
+        let expected = Vec::from_iter(count_property(SKIPPED, skipped.into()));
+        let received = &self.socket.received;
+        let actual = match received[received.partition_point(|(moment, _)| *moment < acked)].1 {
+            Packet::Puback(ack) => &ack.properties.user_properties[..],
+            Packet::Pubrec(ack) => &ack.properties.user_properties[..],
+            _ => &[],
+        };
+        if actual == expected {
+            return Ok(());
+        }
+        let violation = self.violation(Honest, acked.at, "an ack misstates the skipped subscribers", brief(&outcome));
+        Err(violation.answers(brief(&expected), brief(&actual)))
     }
 
     /// Whether another connection has asked for the session before the entry at `end`, and before the outcome of a send that the

@@ -33,6 +33,8 @@ pub(super) struct Socket<'a> {
     pub options: &'a SessionOptions,
     pub server: &'a str,
     pub version: Protocol,
+    /// Whether its acks may have properties.
+    pub wants_problems: bool,
     pub opened: Moment,
     pub sent: Vec<(Moment, &'a Packet)>,
     pub received: Vec<(Moment, &'a Packet)>,
@@ -66,7 +68,7 @@ impl<'a> Socket<'a> {
                         connects.insert(call.id, (connect, options));
                     }
                 }
-                Observation::Mqtt(call, Wire::Opened(server, version)) => {
+                Observation::Mqtt(call, Wire::Opened(server, version, wants_problems)) => {
                     let (connect, options) = connects[call];
                     latest.insert(*call, sockets.len());
                     sockets.push(Self {
@@ -78,6 +80,7 @@ impl<'a> Socket<'a> {
                         options,
                         server,
                         version: *version,
+                        wants_problems: *wants_problems && *version == Protocol::V500,
                         opened: moment,
                         sent: Vec::new(),
                         received: Vec::new(),

@@ -9,7 +9,7 @@ use mqtt_proto::{Pid, QoS, QosPid};
 use restante_proto::queue::Nack;
 use serde_json::json;
 
-use crate::checkers::mqtt::mapping::{headers_of, qos_pid};
+use crate::checkers::mqtt::mapping::{MISSED, headers_of, qos_pid};
 use crate::history::{Delivery, DeliveryId, Failure, Known, Received, Settle, Wire};
 
 /// The packet ids of publishes at QoS 2, and those of other requests. There are few, so that they are reused at once.
@@ -152,7 +152,7 @@ impl Exchanges {
     }
 
     /// Handles a PUBLISH. Returns it for the application, unless that has already accepted it at QoS 2.
-    pub fn on_publish(&mut self, publish: v5::Publish) -> Option<Received> {
+    pub fn on_publish(&mut self, mut publish: v5::Publish) -> Option<Received> {
         let id = publish.qos_pid.pid().map_or(0, Pid::value);
         let qos = publish.qos_pid.qos() as u8;
         self.arrived.insert(id, publish.qos_pid);
@@ -163,6 +163,8 @@ impl Exchanges {
         let subscription = publish.properties.subscription_id.map(|id| id.value());
         let id = DeliveryId::Packet { id, qos, dup: publish.dup, retain: publish.retain, subscription };
         let metadata = Known::partly(json!({}));
+        // The report of a gap is no header of the message. The check of the packets covers it.
+        publish.properties.user_properties.pop_if(|last| *last.name == *MISSED);
         let headers = Some(headers_of(&publish));
         Some(Received::Message(id, Delivery { metadata, headers, payload: publish.payload }))
     }

@@ -56,7 +56,8 @@ impl Socket {
         let server_aliases = Default::default();
         let mut socket =
             Self { ctx, id, connection, version, limits, frames, input, output, own_aliases, server_aliases };
-        socket.record(Wire::Opened(address.split(':').next().unwrap_or_default().to_owned(), version));
+        let server = address.split(':').next().unwrap_or_default().to_owned();
+        socket.record(Wire::Opened(server, version, connect.properties.request_problem_info != Some(false)));
         socket.queue(&codec::encode_connect(connect, is_bridge));
         Ok(socket)
     }

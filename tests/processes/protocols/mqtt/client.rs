@@ -38,6 +38,11 @@ pub fn text(publish: &v5::Publish) -> String {
     format!("{} {}", publish.topic_name, String::from_utf8_lossy(&publish.payload))
 }
 
+/// The number in the user property `name`, or 0 without one.
+pub fn count_in(properties: &[v5::UserProperty], name: &str) -> u64 {
+    properties.iter().rfind(|it| *it.name == *name).map_or(0, |it| it.value.parse().expect("a number"))
+}
+
 pub struct Client {
     stream: TcpStream,
     input: Vec<u8>,
@@ -152,6 +157,16 @@ impl Client {
     pub fn publish_packet(&mut self, publish: v5::Publish) {
         self.send(v5::Publish { qos_pid: QosPid::Level1(pid(1)), ..publish });
         self.expect(v5::Puback::new_success(pid(1)));
+    }
+
+    /// Like [`Self::publish`], and returns the number of subscribers that have missed the message.
+    #[track_caller]
+    pub fn publish_past_full(&mut self, topic: &str, payload: &str) -> u64 {
+        self.send(message(QosPid::Level1(pid(1)), topic, payload));
+        let packet = self.next();
+        let Packet::Puback(ack) = packet else { panic!("expected a PUBACK, but got {packet:?}") };
+        assert_eq!((ack.pid, ack.reason_code), (pid(1), v5::PubackReasonCode::Success));
+        count_in(&ack.properties.user_properties, "restante-skipped")
     }
 
     /// Publishes at QoS 2 and completes the exchange.

@@ -4,9 +4,9 @@ use mqtt_proto::v5::{self, DisconnectReasonCode as Code, Packet};
 use mqtt_proto::{QoS, QosPid};
 use serde_json::json;
 
-use super::client::{Client, clean, message, options, persistent, pid, text};
+use super::client::{Client, clean, count_in, message, options, persistent, pid, text};
 use super::{retained, single, with_will};
-use crate::http::api::{Api, ready_cluster};
+use crate::http::api::{Api, field, ready_cluster};
 use crate::support::http::{ask, call};
 use crate::support::wait_for;
 
@@ -22,6 +22,11 @@ fn leave(address: &str, id: &str, filter: &str, qos: QoS) {
 fn session(address: &str, id: &str) -> serde_json::Value {
     let page = Api(address.to_owned()).get("/mqtt/sessions");
     page["sessions"].as_array().unwrap().iter().find(|it| it["client"] == id).cloned().unwrap_or_default()
+}
+
+/// The advice for all problems of the cluster.
+fn actions(address: &str) -> String {
+    field(&Api(address.to_owned()).get("/cluster")["problems"], "action").to_string()
 }
 
 /// Mosquitto 2.1.2 stores no message at QoS 0 for an offline session, unless `queue_qos0_messages` is set.
@@ -56,8 +61,8 @@ fn full_offline_session_keeps_its_messages_and_affects_no_other_client() {
         let mut live = Client::connect(&address, &clean("live"), false);
         live.subscribe("alarm", QoS::Level1);
         Client::connect(&address, &clean("sensor"), false).publish("$hidden", "takes no space");
-        for number in ["1", "2", "3", "4"] {
-            Client::connect(&address, &clean("sensor"), false).publish("alarm", number);
+        for (number, skipped) in [("1", 0), ("2", 0), ("3", 1), ("4", 1)] {
+            assert_eq!(Client::connect(&address, &clean("sensor"), false).publish_past_full("alarm", number), skipped);
             assert_eq!(live.take(), format!("alarm {number}"));
         }
         assert!(
@@ -80,6 +85,59 @@ fn full_offline_session_keeps_its_messages_and_affects_no_other_client() {
 }
 
 #[test]
+fn gap_is_reported_with_one_message_and_again_when_that_is_resent() {
+    for (filter, qos) in [("alarm", QoS::Level1), ("$share/g/alarm", QoS::Level1), ("$share/g/alarm", QoS::Level2)] {
+        let cluster = ready_cluster(1, &[], &["--offline-session-bytes", "600"]);
+        let address = cluster.address(0);
+        leave(&address, "laptop", filter, qos);
+        let mut sensor = Client::connect(&address, &clean("sensor"), false);
+        ["1", "2"].into_iter().for_each(|number| sensor.publish_once("alarm", number));
+        assert_eq!(["3", "4", "5"].map(|number| sensor.publish_past_full("alarm", number)), [1; 3]);
+
+        for is_first in [true, false] {
+            let mut laptop = Client::connect(&address, &persistent("laptop"), true);
+            let received = [(); 2].map(|()| laptop.receive());
+            assert!(!is_first || received.iter().all(|publish| !publish.dup), "{received:?}");
+            let mut gaps = received.map(|it| (text(&it), count_in(&it.properties.user_properties, "restante-missed")));
+            gaps.sort();
+            assert_eq!(gaps, [("alarm 1".to_owned(), 0), ("alarm 2".to_owned(), 3)]);
+            laptop.disconnect();
+        }
+    }
+}
+
+#[test]
+fn offline_session_is_reported_as_filling_only_if_it_would_reject_publishes() {
+    let cluster = ready_cluster(1, &[], &["--offline-session-bytes", "1000"]);
+    let address = cluster.address(0);
+    leave(&address, "laptop", "alarm", QoS::Level1);
+    let mut sensor = Client::connect(&address, &clean("sensor"), false);
+    ["1", "2"].into_iter().for_each(|number| sensor.publish("alarm", number));
+    assert!(!actions(&address).contains("laptop"));
+    cluster.run(&["quota", "set", "--offline-when-full", "reject"]).ok();
+    assert!(actions(&address).contains("restante mqtt end-session laptop"));
+}
+
+#[test]
+fn full_subscribed_queue_is_announced_and_then_disconnects_the_publisher() {
+    let (cluster, address) = single();
+    cluster.run(&["queue", "create", "audit", "--max-messages", "2"]).ok();
+    cluster.run(&["queue", "subscribe", "audit", "alarm"]).ok();
+    let problems = || field(&Api(address.clone()).get("/cluster")["problems"], "code");
+    let mut sensor = Client::connect(&address, &clean("sensor"), false);
+    sensor.publish("alarm", "1");
+    assert!(problems().as_array().unwrap().contains(&json!("subscriber_filling")));
+    sensor.publish("alarm", "2");
+    sensor.send(message(QosPid::Level1(pid(1)), "alarm", "3"));
+    assert!(sensor.expect_disconnect(Code::QuotaExceeded).contains("a subscriber of the topic is full"));
+
+    let cure = "restante queue subscribe audit alarm --when-full skip";
+    assert!(actions(&address).contains(cure));
+    cluster.run(&Vec::from_iter(cure.split(' ').skip(1))).ok();
+    assert_eq!(Client::connect(&address, &clean("other"), false).publish_past_full("alarm", "3"), 1);
+}
+
+#[test]
 fn sessions_that_are_away_for_long_leave_space_for_a_new_one() {
     let cluster = ready_cluster(1, &[], &["--offline-bytes", "100KiB"]);
     let address = cluster.address(0);
@@ -87,7 +145,7 @@ fn sessions_that_are_away_for_long_leave_space_for_a_new_one() {
     let screens = ["a", "b", "c", "d"];
     screens.iter().for_each(|id| leave(&address, id, "camera", QoS::Level1));
     let mut camera = Client::connect(&address, &clean("camera"), false);
-    (0..100).for_each(|_| camera.publish("camera", &picture));
+    (0..100).for_each(|_| _ = camera.publish_past_full("camera", &picture));
     let bytes: u64 = screens.iter().map(|id| session(&address, id)["bytes"].as_u64().unwrap()).sum();
     assert!((50_000..100 << 10).contains(&bytes), "{bytes}");
 
