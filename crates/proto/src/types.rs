@@ -544,8 +544,8 @@ pub enum SendRejection {
         "no subscription matches the topic, and it is not retained; subscribe first, or publish without `mandatory`"
     )]
     NoSubscribers,
-    /// The fan-out exceeds the limit.
-    #[error("the message would exceed the fan-out limit of {limit} inboxes")]
+    /// The fan-out exceeds the limit, or matching the bindings takes more work than that fan-out would.
+    #[error("the message would exceed the fan-out limit of {limit} inboxes, or its bindings are too costly to match")]
     TooManyInboxes {
         /// A lower bound on the number of matching inboxes.
         inboxes: u32,

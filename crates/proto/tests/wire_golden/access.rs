@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use restante_proto::request::query::Page;
 use restante_proto::security::access::{
-    AccessAnswer, AccessChange, AccessQuery, Identity, ListChange, NamespaceInfo, NamespaceQuota, NamespaceQuotas,
-    RoleInfo, TokenInfo, TokenKind, UserInfo,
+    AccessAnswer, AccessChange, AccessQuery, AlsoDeleted, Identity, ListChange, NamespaceInfo, NamespaceQuota,
+    NamespaceQuotas, RoleInfo, TokenInfo, TokenKind, UserInfo,
 };
 use restante_proto::security::auth::{
     Actor, AuthFailure, Credentials, Login, Proof, Secret, Subject, TokenHash, TokenId,
@@ -92,7 +92,7 @@ goldens!(changes, "access-changes.hex", AccessChange:
     [
         AccessChange::CreateUser { user: name("alice"), roles: vec![name("app")] },
         AccessChange::UpdateUser { user: name("alice"), roles: Some(ListChange::Replace(vec![])), disabled: Some(true) },
-        AccessChange::DeleteUser { user: name("alice") },
+        AccessChange::DeleteUser { user: name("alice"), also: AlsoDeleted::default() },
         AccessChange::CreateRole { role: name("ops"), permissions: permissions() },
         AccessChange::UpdateRole { role: name("ops"), permissions: ListChange::Add(permissions()) },
         AccessChange::UpdateRole { role: name("ops"), permissions: ListChange::Remove(permissions()) },
@@ -119,6 +119,7 @@ goldens!(changes, "access-changes.hex", AccessChange:
         AccessChange::ImportPassword { user: name("alice"), hash: "$7$".to_owned() },
         AccessChange::SetTopicCrossing { namespace: name("acme"), enabled: true },
         AccessChange::HandOver { from: name("alice"), to: name("bob"), objects: shared_objects() },
+        AccessChange::DeleteUser { user: name("alice"), also: AlsoDeleted { objects: true, delayed_messages: false } },
     ]
 );
 

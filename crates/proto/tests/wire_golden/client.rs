@@ -170,6 +170,7 @@ mod replies {
             is_suspect: true,
             rerouted: None,
             is_cleared: false,
+            missed: 0,
         })
     }
 

@@ -113,7 +113,10 @@ mod bootstrap_reply {
                 cluster: ClusterId(REQUEST_ID),
                 bootstrap: Some(BootstrapRecord {
                     members: vec![member],
-                    settings: Default::default(),
+                    settings: restante_proto::wire::peer::InitialSettings {
+                        quotas: restante_proto::Quotas { offline_session_bytes: 64 << 20, ..Default::default() },
+                        ..Default::default()
+                    },
                     created_at: Default::default(),
                 }),
             },

@@ -88,7 +88,7 @@ goldens!(operations, "operations.hex", Operation:
     UpdateQuotas, Access, Register, Deregister, AssignServer, SetInbox, OpenProducer, CloseProducer, CreateTopic,
     DeleteTopic, ReadClock, TakeDigest, Membership, DeleteObjects, EndSession, DeleteLastValues, CancelJob, RunNow, PutSchedule,
     PauseSchedule, RunSchedule, DeleteSchedule, Resume, AnnounceRelease, ChangeRelease, ChangeJobs, PauseQueue, Routing,
-    PauseJobs, MuteProblem, DisconnectConsumer, Bridge;
+    PauseJobs, MuteProblem, DisconnectConsumer, Bridge, SetSubscription;
     operation_examples());
 
 fn operation_examples() -> Vec<Operation> {
@@ -133,7 +133,7 @@ fn operation_examples() -> Vec<Operation> {
         Operation::DeleteCursor { topic: topic(), name: name("audit") },
         Operation::CancelScheduled { to: Address::Broadcast, id: Some(ID) },
         Operation::UpdateQuotas(vec![ClusterQuota::IdempotencyWindowMs(300)]),
-        Operation::Access(AccessChange::DeleteUser { user: name("alice") }),
+        Operation::Access(AccessChange::DeleteUser { user: name("alice"), also: Default::default() }),
         Operation::Register { name: name("Zoë / 東京"), server: name("a") },
         Operation::Deregister { name: name("alice"), registration: Some(ID) },
         Operation::AssignServer { name: name("alice"), server: name("b"), instead_of: Some(name("a")) },
@@ -188,6 +188,12 @@ fn operation_examples() -> Vec<Operation> {
         },
         Operation::DisconnectConsumer { queue: queue(), consumer: ID },
         Operation::Bridge { name: name("up"), change: Box::new(BridgeChange::StopFeed) },
+        Operation::SetSubscription { subscriber: Address::Queue(queue()), filter: topic(), when_full: None },
+        Operation::SetSubscription {
+            subscriber: Address::Queue(queue()),
+            filter: topic(),
+            when_full: Some(WhenFull::Skip),
+        },
     ]
 }
 
@@ -391,6 +397,7 @@ pub fn answer_examples() -> Vec<Answer> {
         counters,
         rates,
         pollers: 35,
+        suspended: 0,
     };
     let retry = RetryPolicy {
         max_attempts: Some(20),
@@ -553,6 +560,7 @@ pub fn answer_examples() -> Vec<Answer> {
             when_full,
             suspended: true,
             owners: Vec::new(),
+            is_stated: false,
         })),
         Answer::Read { next: BOOKMARK, missed: 1, end: Offset(2) },
         Answer::Cursors(page(cursor.clone())),

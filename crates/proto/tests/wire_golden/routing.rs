@@ -222,3 +222,27 @@ fn dry_runs() {
     golden.value("answer", &RoutingAnswer::DryRun(answer));
     golden.finish();
 }
+
+#[test]
+fn kept_copies() {
+    use restante_proto::messaging::sharing::{Address, WhenFull};
+    use restante_proto::queue::Tags;
+    use restante_proto::request::query::{Stats, Subscription};
+    use restante_proto::{Sequence, Tag};
+    let mut golden = Golden::open("kept-copies.hex");
+    let acks = vec![(ID, Tags { first: Tag(2), last: Tag(300) })];
+    golden.value("announcement", &RoutingChange::AnnounceAcks { up_to: Sequence(300), acks });
+    golden.value("gap", &History { missed: 300, ..History::default() });
+    golden.value("held", &Stats { suspended: 300, ..Stats::default() });
+    let subscription = Subscription {
+        subscriber: Address::Queue(name("jobs")),
+        subscriber_id: ID,
+        filter: name("orders.>"),
+        when_full: WhenFull::Skip,
+        suspended: false,
+        owners: Vec::new(),
+        is_stated: true,
+    };
+    golden.value("stated", &subscription);
+    golden.finish();
+}

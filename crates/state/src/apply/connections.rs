@@ -146,7 +146,7 @@ fn announce_acks(
 ) -> io::Result<()> {
     let base = logs.catalog.id_base;
     let mut acked = Vec::new();
-    for (id, tags) in acks {
+    for (id, tags) in acks.iter().filter(|(_, tags)| tags.first <= tags.last) {
         let consumer = logs.catalog.consumers.get(base.strip(*id));
         let consumer = consumer.filter(|it| it.bound.is_some_and(|bound| base.apply(bound.connection) == connection));
         let Some((consumer, key)) = consumer.and_then(|it| Some((it, logs.catalog.owner_of(it.queue)?))) else {

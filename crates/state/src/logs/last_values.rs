@@ -26,7 +26,7 @@ use crate::catalog::accounting::shares::Budget;
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::destination::counted_bytes;
 use crate::catalog::mqtt::last_values::StoredValue;
-use crate::catalog::router::{self, Routed};
+use crate::catalog::router::{self, Handling, Routed};
 use crate::entry::actor::Principal;
 use crate::entry::budget::Task;
 use crate::entry::work::{COPIED_PER_STEP_MAX, COPY_UNITS, EXAMINED_PER_STEP_MAX, Work, WorkBudget};
@@ -131,7 +131,7 @@ impl Logs<'_> {
         let routed = Routed { namespace, sender: value.owner, head: &[], is_at_most_once: false };
         let found = router::for_topic(self.catalog, Some(topic), routed);
         self.budget.spend_units((Task::Delete, namespace), found.units);
-        for target in found.targets.iter().filter(|target| target.policy.is_some()) {
+        for target in found.targets.iter().filter(|target| target.handling().is_some_and(|it| it != Handling::Hold)) {
             let source = self.catalog.destinations.get(target.key).bridge().and_then(|end| end.source());
             if source.is_some_and(|source| source.feed.has_last_values) {
                 self.budget.spend((Task::Delete, namespace), 1);

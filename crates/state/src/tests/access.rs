@@ -351,7 +351,12 @@ fn reused_name_does_not_revive_certificates() {
     let accepts =
         |state: &StateMachine, user, at| state.login_with_certificate(user, Timestamp(at), Timestamp::MAX).is_ok();
     fixture.time = 10;
-    for change in [create("ann"), AccessChange::DeleteUser { user: name("ann") }, create("ann"), create("bob")] {
+    for change in [
+        create("ann"),
+        AccessChange::DeleteUser { user: name("ann"), also: Default::default() },
+        create("ann"),
+        create("bob"),
+    ] {
         fixture.change(ACME, change).unwrap();
     }
     assert!(!accepts(&fixture.state, "acme/ann", 9) && accepts(&fixture.state, "acme/ann", 10));
@@ -379,7 +384,7 @@ fn revoked_admin_token_is_not_installed_again() {
         login.is_ok_and(|(login, _)| fixture.state.grants(&login, DEFAULT, Timestamp(0)).unwrap().is_cluster_admin())
     };
     assert!(is_admin_after(AccessChange::InstallAdminToken { hash: hash(1) }, 1));
-    assert!(!is_admin_after(AccessChange::DeleteUser { user: name("admin") }, 1));
+    assert!(!is_admin_after(AccessChange::DeleteUser { user: name("admin"), also: Default::default() }, 1));
     assert!(!is_admin_after(AccessChange::InstallAdminToken { hash: hash(1) }, 1));
     assert!(is_admin_after(AccessChange::InstallAdminToken { hash: hash(2) }, 2));
     assert!(is_admin_after(AccessChange::InstallAdminToken { hash: hash(3) }, 2));

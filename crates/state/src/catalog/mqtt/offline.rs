@@ -122,6 +122,8 @@ impl Catalog {
     /// online.
     pub(crate) fn remeasure_session(&mut self, key: u32, session: &StoredSession) {
         self.changes.remeasure(key, self.destinations.get_mut(key));
+        // The permissions of its subscriptions can depend on whether it has a session.
+        self.holders.wake(self.destinations.get(key).log_id());
         session.shared().for_each(|source| self.remeasure_group(key, source));
     }
 

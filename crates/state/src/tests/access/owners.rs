@@ -8,8 +8,11 @@ use restante_proto::messaging::consumer::ConsumerSource;
 use restante_proto::messaging::session::Will;
 use restante_proto::messaging::sharing::{Address, LastValue, Overflow};
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Tags};
+use restante_proto::security::access::AlsoDeleted;
 
 use super::*;
+
+const OBJECTS: AlsoDeleted = AlsoDeleted { objects: true, delayed_messages: false };
 
 fn delayed() -> SendOptions {
     SendOptions { delay_ms: 10, ..SendOptions::default() }
@@ -123,7 +126,7 @@ fn subscription_gets_only_what_its_user_may_read_now() {
 }
 
 #[test]
-fn expired_jwt_suspends_subscriptions_until_the_next_one_but_cancels_no_message() {
+fn expired_jwt_holds_copies_until_the_next_one_and_cancels_no_message() {
     let mut fixture = Fixture::default();
     let jwt = |role, issued_at| {
         let claims = Claims { roles: vec![name(role)], issued_at, expires_at: issued_at.plus_ms(5) };
@@ -136,7 +139,7 @@ fn expired_jwt_suspends_subscriptions_until_the_next_one_but_cancels_no_message(
     fixture.subscribe_as(&first, "ann", ">");
     fixture.send_as(&first, producer, Target::Client("ann"), delayed());
     fixture.pass(10);
-    for (actor, pending) in [(first, 1), (jwt("app", Timestamp(8)), 2), (jwt("monitor", Timestamp(9)), 2)] {
+    for (actor, pending) in [(first, 1), (jwt("app", Timestamp(8)), 3), (jwt("monitor", Timestamp(9)), 3)] {
         fixture.operate_as(&actor, Operation::ReadClock).unwrap();
         fixture.publish("news");
         assert_eq!(fixture.pending(inbox).len(), pending);
@@ -171,7 +174,7 @@ fn delayed_messages_outlive_their_sender_even_if_they_were_suspended() {
     fixture.pass(10);
     assert_eq!(fixture.account(&ann).suspended_messages, 1);
 
-    fixture.change(DEFAULT, AccessChange::DeleteUser { user: name("ann") }).unwrap();
+    fixture.change(DEFAULT, AccessChange::DeleteUser { user: name("ann"), also: OBJECTS }).unwrap();
     fixture.pass(10);
     assert_eq!(fixture.pending(inbox).len(), 1);
     fixture.pass(1000);
@@ -248,7 +251,7 @@ fn deleting_a_user_ends_what_acts_for_it_and_frees_the_names() {
     assert_eq!(fixture.connect(&eve, "device", None), Err(ErrorCode::NotOwner));
     assert_eq!(fixture.request_as(&eve, attach(3, "device", 1, 1)), Response::Rejected(ErrorCode::NotOwner));
 
-    fixture.change(DEFAULT, AccessChange::DeleteUser { user: name("ann") }).unwrap();
+    fixture.change(DEFAULT, AccessChange::DeleteUser { user: name("ann"), also: OBJECTS }).unwrap();
     fixture.change(DEFAULT, AccessChange::CreateUser { user: name("ann"), roles: vec![name("admin")] }).unwrap();
     fixture.pass(10);
     fixture.publish("news");
@@ -268,7 +271,7 @@ fn anonymous_producers_are_limited_per_user_and_end_with_it() {
     let limit = u64::from(ANONYMOUS_PRODUCERS_MAX);
     assert_eq!(fixture.flood(&guest, limit + 1, |id| samples::open_producer(id.into(), ANONYMOUS)), limit);
     fixture.open_as(&shop);
-    fixture.change(DEFAULT, AccessChange::DeleteUser { user: name("guest") }).unwrap();
+    fixture.change(DEFAULT, AccessChange::DeleteUser { user: name("guest"), also: OBJECTS }).unwrap();
     while fixture.state.is_trimming() {
         fixture.pass(0);
     }
