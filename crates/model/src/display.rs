@@ -108,6 +108,7 @@ impl fmt::Display for Event {
                 write!(f, "{} entered {place} at offset {offset}: {cause}", stored.message)
             }
             Self::Skipped { place, message } => write!(f, "{message} skipped {place}, which is full or suspended"),
+            Self::Held { place, message } => write!(f, "{message} is held for {place}, whose route is suspended"),
             Self::Removed { place, offset, stored, cause } => {
                 write!(f, "{} left offset {offset} of {place}: {cause}", stored.message)
             }

@@ -155,6 +155,7 @@ reasons! {
         Rerouted: "it was dead-lettered through an exchange",
         Forwarded: "the bridge took it from a queue",
         Cleared: "it is a last value that an operator deleted",
+        Resumed: "it was held until an owner of its route returned",
     }
 }
 
@@ -252,6 +253,8 @@ pub enum Event {
     Stored { place: Place, offset: Offset, stored: Stored, cause: Arrival },
     /// A subscriber got no copy, because it is full or its subscription is suspended.
     Skipped { place: Place, message: Arc<Message> },
+    /// A copy is held for an inbox or a queue, because the owners of its route are disabled or expired.
+    Held { place: Place, message: Arc<Message> },
     /// A copy left a destination.
     Removed { place: Place, offset: Offset, stored: Stored, cause: Removal },
     /// An inbox's consumer is told to discard a removed message.
@@ -335,6 +338,7 @@ impl Event {
             | Self::Leased { stored, .. } => Some(&stored.message),
             Self::Scheduled { delayed } | Self::Unscheduled { delayed, .. } => Some(&delayed.stored.message),
             Self::Skipped { message, .. }
+            | Self::Held { message, .. }
             | Self::WillPublished { message, .. }
             | Self::WaitEnded { message, .. }
             | Self::Continued { message, .. }
@@ -358,6 +362,7 @@ impl Event {
             | Self::Deleted { place }
             | Self::Stored { place, .. }
             | Self::Skipped { place, .. }
+            | Self::Held { place, .. }
             | Self::Removed { place, .. }
             | Self::Withdrawn { place, .. }
             | Self::AttemptFailed { place, .. }

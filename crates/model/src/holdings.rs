@@ -78,6 +78,8 @@ pub struct Budget {
     pub of_cluster: Option<(LimitScope, u64)>,
     /// The namespace's own limit.
     pub quota: Option<u64>,
+    /// If set, a claim may exceed each limit by the margin for waiting acks, and by this much more.
+    pub overdraft: Option<u64>,
 }
 
 impl Budget {
@@ -118,7 +120,7 @@ impl Model {
             1 => (LimitScope::Cluster, available),
             _ => (LimitScope::Namespace, three_quarters(available)),
         });
-        Some(Budget { resource, held, of_cluster, quota })
+        Some(Budget { resource, held, of_cluster, quota, overdraft: None })
     }
 
     /// What a namespace counts against its storage quota, in bytes.
@@ -135,7 +137,8 @@ impl Model {
         let jobs = attempts.map(|it| it.bytes()).chain(self.nodes_in(id).map(Node::cost)).sum::<u64>()
             + of.queue.amqp.as_ref().map_or(0, |it| it.argument_bytes())
             + of.queue.detail_bytes()
-            + self.cancelled_bytes(id);
+            + self.cancelled_bytes(id)
+            + self.held_bytes(id);
         let tiered: u64 = of.tiered().map(|(_, stored)| stored.message.cost()).sum();
         let messages = self.used(id).bytes - tiered + tiered / limits::TIERED_COST_DIVISOR;
         limits::DESTINATION_COST_BYTES + messages + of.retained_bytes() + of.queue.result_bytes() + errors + jobs

@@ -330,6 +330,9 @@ pub fn operation(operation: &Operation) -> Vec<Need> {
         Operation::Subscribe { subscriber, filter, when_full } => {
             [vec![on_address(Manage, subscriber)], subscribe(filter, *when_full)].concat()
         }
+        Operation::SetSubscription { subscriber, filter, when_full } => {
+            [vec![on_address(Manage, subscriber)], subscribe(filter, when_full.unwrap_or(WhenFull::Skip))].concat()
+        }
         Operation::Purge(to)
         | Operation::Unsubscribe { subscriber: to, .. }
         | Operation::CancelScheduled { to, .. } => vec![on_address(Manage, to)],
@@ -435,7 +438,7 @@ fn routing_change(connection: Option<ConnectionId>, change: &RoutingChange) -> V
     match change {
         OpenConnection { .. } => vec![Need::Server],
         CloseConnection(id) => Vec::from_iter((connection != Some(*id)).then_some(Need::Admin)),
-        CancelConsumer(_) => Vec::from_iter(connection.is_none().then_some(Need::Admin)),
+        CancelConsumer(_) | AnnounceAcks { .. } => Vec::from_iter(connection.is_none().then_some(Need::Admin)),
         DeclareExchange { name, declaration } => {
             let onward =
                 declaration.alternate.iter().flat_map(|to| [Some(on(Subscribe, Exchange, name)), publish(to, "")]);

@@ -19,7 +19,7 @@ use restante_proto::{ErrorCode, MessageId, Name, NamespaceId};
 
 use crate::filters::{overlap, with_parent};
 use crate::state::{ensure, malformed, valid_name};
-use crate::{Destination, Model, Need, Owner, Role, Subscribed, Table, covers, needs};
+use crate::{Destination, Handling, Model, Need, Owner, Role, Subscribed, Table, covers, needs};
 
 /// One permission of a role.
 #[derive(Debug, Clone)]
@@ -521,9 +521,40 @@ impl Model {
         claims.is_none_or(|it| self.now.utc < it.expires_at).then_some(actor)
     }
 
-    /// The policy with which a subscription receives `topic`, or `None` if it is suspended. That of a shared group acts
-    /// for any of its members.
-    pub fn policy(&self, subscription: &Subscribed, subscriber: &Destination, topic: &str) -> Option<WhenFull> {
+    /// Whether a user is disabled or its JWT has expired, so that its routes hold their copies.
+    pub(crate) fn is_dormant(&self, actor: &Actor) -> bool {
+        let stored = actor.subject.as_ref().and_then(|it| self.user(it.namespace, &it.name));
+        !self.is_before_0_5()
+            && !self.is_deleted(actor)
+            && (!self.is_current(actor) || stored.is_some_and(|it| it.disabled))
+    }
+
+    /// The state in which `actor` is enabled, and so has the permissions for which its routes hold copies.
+    pub(crate) fn with_enabled(&self, actor: &Actor) -> Cow<'_, Self> {
+        let mut model = Cow::Borrowed(self);
+        if let Some(subject) = &actor.subject
+            && self.user(subject.namespace, &subject.name).is_some_and(|user| user.disabled)
+        {
+            model.to_mut().namespaces[&subject.namespace].users[&subject.name].disabled = false;
+        }
+        model
+    }
+
+    /// What a route does at a full target if it has not chosen to skip, and may not make publishers wait.
+    pub(crate) fn without_waiting(&self) -> Handling {
+        if self.is_before_0_5() { Handling::Skip } else { Handling::Keep }
+    }
+
+    /// The policy that listings show. The default of a queue counts as skipping while no owner may manage the filter.
+    pub(crate) fn shown_policy(&self, it: &Subscribed, filter: &str) -> WhenFull {
+        let mut owners = self.acting_for((&it.by, &it.co_owners, &[])).into_iter();
+        let is_default = !it.is_of_session && !it.is_stated && !self.is_before_0_5();
+        let waits = !is_default || owners.any(|actor| self.permits(actor, Action::Manage, Kind::Topic, filter));
+        if waits { it.when_full } else { WhenFull::Skip }
+    }
+
+    /// How a subscription takes `topic`, or `None` if no owner has the permission. That of a shared group acts for any of its members.
+    pub fn policy(&self, subscription: &Subscribed, subscriber: &Destination, topic: &str) -> Option<Handling> {
         let is_shared = subscriber.role == Role::Queue && subscription.by.user.is_none();
         let is_group = |it: &Source| matches!((it, it.queue()), (Source::Group { .. }, Ok(Some(queue))) if queue == subscriber.name);
         let sessions = self.sessions.iter().filter(|(_, it)| is_shared && it.owner.namespace == subscriber.namespace);
@@ -533,12 +564,23 @@ impl Model {
             owners.push((&subscription.by, self.sessions.get(&subscriber.id).map(|_| subscriber.name.as_str())));
         }
         let session = self.sessions.get(&subscriber.id).map(|_| subscriber.name.as_str());
-        let first = owners.into_iter().filter_map(|(owner, session)| Some((self.standing_actor(owner)?, session)));
+        let first = owners.iter().filter_map(|(owner, session)| Some((self.standing_actor(owner)?, *session)));
         let others = subscription.co_owners.iter().filter(|it| self.is_current(it)).map(|it| (it, session));
         let mut actors = Vec::from_iter(first.chain(others));
         actors.retain(|(actor, session)| self.permits_in(actor, *session, Action::Subscribe, Kind::Topic, topic));
         let may_reject = actors.iter().any(|(actor, _)| self.permits(actor, Action::Manage, Kind::Topic, topic));
-        (!actors.is_empty()).then_some(if may_reject { subscription.when_full } else { WhenFull::Skip })
+        let all = owners.iter().map(|(owner, session)| (&self.accounts[owner], *session));
+        let mut all = all.chain(subscription.co_owners.iter().map(|it| (it, session)));
+        let holds = |(actor, session): (&Actor, _)| {
+            self.is_dormant(actor)
+                && self.with_enabled(actor).permits_in(actor, session, Action::Subscribe, Kind::Topic, topic)
+        };
+        match subscription.when_full {
+            _ if actors.is_empty() => all.any(holds).then_some(Handling::Hold),
+            WhenFull::Reject if may_reject => Some(Handling::Wait),
+            WhenFull::Skip if subscription.is_stated => Some(Handling::Skip),
+            _ => Some(self.without_waiting()),
+        }
     }
 
     /// Whether a subscription's owner may no longer read `filter`. For a session, that means none of its topics.
@@ -547,7 +589,7 @@ impl Model {
             && self
                 .standing_actor(&subscription.by)
                 .is_some_and(|actor| self.may_subscribe_within(actor, Some(subscriber.name.as_str()), filter));
-        self.policy(subscription, subscriber, filter).is_none() && !reads_a_part
+        self.policy(subscription, subscriber, filter).is_none_or(|it| it == Handling::Hold) && !reads_a_part
     }
 
     /// Whether the actor may move the dead letters of a destination to the queue that was chosen for them.

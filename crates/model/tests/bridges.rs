@@ -23,7 +23,7 @@ use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::request::query::{Answer, Query};
 use restante_proto::request::run::SendGroup;
 use restante_proto::routing::{QueueDeclaration, RoutingChange};
-use restante_proto::security::access::{AccessChange, ListChange};
+use restante_proto::security::access::{AccessChange, AlsoDeleted, ListChange};
 use restante_proto::security::auth::Actor;
 use restante_proto::security::ownership::SharedObject;
 use restante_proto::security::permission::Grants;
@@ -103,10 +103,6 @@ impl Log {
         }
     }
 
-    fn send_plain(&mut self, producer: ProducerId, to: Target<'_>, payload: &str) -> SendOutcome {
-        self.send(producer, to, SendOptions::default(), &[], payload).unwrap()
-    }
-
     /// Sends anonymously, and returns the message's id.
     fn submit(&mut self, to: Target<'_>, options: SendOptions, payload: &str) -> MessageId {
         let producer = self.producer(ANONYMOUS);
@@ -128,7 +124,7 @@ impl Log {
 
     fn advance(&mut self, producer: ProducerId, from: Option<u64>, to: u64) -> SendOutcome {
         let to = Position { bookmark: bookmark(to), newest: Timestamp(0), repeats_until: Timestamp(0) };
-        self.send_plain(producer, Target::Position(Arc::new(Advance { from: from.map(bookmark), to })), "")
+        self.send_plain(producer, Target::Position(Arc::new(Advance { from: from.map(bookmark), to })), "").unwrap()
     }
 
     /// Sends one run to `jobs`.
@@ -318,8 +314,11 @@ fn only_the_feed_fills_a_buffer() {
     let mut log = Log::new();
     log.put(Direction::Outbound, topics());
     let producer = log.producer(ANONYMOUS);
-    assert_eq!(log.send_plain(producer, Target::Client(END), "1"), SendOutcome::Rejected(SendRejection::NoSuchClient));
-    assert_eq!(log.send_plain(producer, Target::Broadcast, "2"), SendOutcome::Reached { inboxes: 0, full: 0 });
+    assert_eq!(
+        log.send_plain(producer, Target::Client(END), "1"),
+        Ok(SendOutcome::Rejected(SendRejection::NoSuchClient))
+    );
+    assert_eq!(log.send_plain(producer, Target::Broadcast, "2"), Ok(SendOutcome::Reached { inboxes: 0, full: 0 }));
     let subscribe =
         Operation::Subscribe { subscriber: Address::Inbox(name(END)), filter: name("b"), when_full: WhenFull::Skip };
     assert!(matches!(log.operate(subscribe), Err(ErrorCode::InvalidSetting(_))));
@@ -339,7 +338,8 @@ fn bridge_of_a_deleted_user_keeps_its_backlog_and_can_be_handed_over() {
     log.log_in("bob");
     assert_eq!(log.operate(Operation::Purge(Address::Inbox(name(END)))), Err(ErrorCode::NotOwner));
     log.submit(Target::Topic("a"), SendOptions::default(), "1");
-    log.change_access(AccessChange::DeleteUser { user: name("alice") }).unwrap();
+    let also = AlsoDeleted { objects: true, delayed_messages: false };
+    log.change_access(AccessChange::DeleteUser { user: name("alice"), also }).unwrap();
     let before = log.state.active_bridges();
     let objects = vec![SharedObject::Bridge(name("b"))];
     log.change_access(AccessChange::HandOver { from: name("alice"), to: name("bob"), objects }).unwrap();

@@ -58,7 +58,7 @@ fn histories_reach_every_cause() {
     let mut waits = BTreeSet::new();
     let steps = (0..32).flat_map(|mix| check(mix, &Vec::from_iter((mix * 1000..).take(300))));
     let routed = (0..8).flat_map(|mix| check_routing(mix, &Vec::from_iter((mix * 1000..).take(300))));
-    let bridged = (0..12).flat_map(|mix| check_bridges(mix, &Vec::from_iter((mix * 1000..).take(300))));
+    let bridged = (0..20).flat_map(|mix| check_bridges(mix, &Vec::from_iter((mix * 1000..).take(300))));
     for event in steps.chain(routed).chain(bridged).flat_map(|step| step.events) {
         features.extend(feature(&event));
         match event {

@@ -270,7 +270,7 @@ impl Model {
             for ((filter, _), subscribed) in destination.subscriptions.iter() {
                 let Place { id: subscriber_id, address: subscriber, .. } = destination.place();
                 if subscriber == *of || matches!(of, Address::Topic(topic) if covers(filter, topic)) {
-                    let when_full = subscribed.when_full;
+                    let when_full = self.shown_policy(subscribed, filter);
                     let suspended = self.is_suspended(subscribed, destination, filter);
                     let object = SharedObject::Subscription { subscriber: subscriber.clone(), filter: filter.clone() };
                     found.push(Subscription {
@@ -280,6 +280,7 @@ impl Model {
                         filter: filter.clone(),
                         when_full,
                         suspended,
+                        is_stated: subscribed.is_stated,
                     });
                 }
             }

@@ -18,6 +18,7 @@ impl Model {
         let mut stats = Stats {
             retrying: scheduled(true) + count(|stored| matches!(stored.status, Status::Retrying(_))),
             delayed: scheduled(false),
+            suspended: self.held_for(of.id).count() as u64,
             bytes: of.content_bytes(),
             oldest_age_ms: self.age_after(of, Offset(0)),
             counters: of.counters,

@@ -32,7 +32,12 @@ impl Model {
     }
 
     fn account_usage(&self, owner: Owner) -> AccountUsage {
-        let objects = [Resource::Subscriptions, Resource::DeadLetterRoutes].map(|kind| self.objects(&owner, kind));
+        let mut objects = [Resource::Subscriptions, Resource::DeadLetterRoutes].map(|kind| self.objects(&owner, kind));
+        // It is usual that the JWT of an offline user has expired, so the subscriptions of its inboxes need no operator.
+        if !self.is_before_0_5() && self.accounts.contains_key(&owner) && self.standing_actor(&owner).is_none() {
+            let subscriber = |key: u64| self.destinations.get(&self.id_base.apply(restante_proto::Id(key / 2)));
+            objects[0].retain(|it| subscriber(it.key.0).is_none_or(|of| !of.is_inbox()));
+        }
         let messages = self.scheduled.values().filter(|it| it.owner.as_ref() == Some(&owner) && it.was_due.is_some());
         AccountUsage {
             is_deleted: self.accounts.get(&owner).is_some_and(|actor| self.is_deleted(actor)),

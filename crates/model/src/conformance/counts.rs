@@ -73,6 +73,7 @@ fn copies(model: &Model) -> impl Iterator<Item = &Arc<Message>> {
         .chain(model.remains.values())
         .chain(model.dead_letters.values().map(|it| &it.stored))
         .chain(model.parked_letters.values().map(|it| &it.stored))
+        .chain(model.held_copies.values().map(|it| &it.stored))
         .chain(model.cancelled_jobs.values().map(|it| &it.stored))
         .filter(|stored| !stored.is_tiered)
         .chain(model.scheduled.values().map(|it| &it.stored))

@@ -4,6 +4,7 @@
 //! [`UNORDERED`] may come anywhere in their entry; all others must come in the model's order. `JobsEnded`
 //! may name more jobs than have ended, but must name all of those. `Stopped` and `Resumed` are inputs of the model.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use restante_proto::storage::batch::BatchHeader;
 use restante_proto::{Id, MessageId, NamespaceId, Offset, Origin, SendAck};
 use restante_state::{self as actual, Effect, Principal};
 
+use crate::rules::kept::is_loss;
 use crate::{
     BatchOutcome, Cause, Delayed, Destination, Ending, Event, Message, Model, Owner, Place, Removal, Response, Step,
     Stop, Tracked, Work, WorkReport, WorkReports,
@@ -47,6 +49,20 @@ pub struct Mismatch {
     pub place: Option<Place>,
     /// All that the model did in the entry.
     pub steps: Vec<Step>,
+    /// Whether it breaks P12: the state machine lacks, skips or removes a copy that the model keeps, or a gap goes unreported.
+    pub is_loss: bool,
+}
+
+impl Mismatch {
+    fn of_rule(
+        index: u64,
+        expected: Option<String>,
+        actual: Option<String>,
+        steps: Vec<Step>,
+        is_loss: bool,
+    ) -> Box<Self> {
+        Box::new(Self { index, expected, actual, cause: None, message: None, place: None, steps, is_loss })
+    }
 }
 
 impl fmt::Display for Mismatch {
@@ -79,13 +95,15 @@ pub fn follow(model: &mut Model, index: u64, entry: &Bytes, effects: &[String]) 
         let reports = Vec::from_iter(effects.iter().filter(|it| WORK.contains(&kind(it))).map(String::as_str));
         let expected = Some(rule.to_owned());
         let actual = Some(format!("the reports [{}]", reports.join(", ")));
-        return Err(Box::new(Mismatch { index, expected, actual, cause: None, message: None, place: None, steps }));
+        return Err(Mismatch::of_rule(index, expected, actual, steps, is_loss(rule)));
+    }
+    if let Some((expected, actual)) = different_skips(&steps, effects) {
+        return Err(Mismatch::of_rule(index, Some(expected), Some(actual), steps, true));
     }
     // The jobs of a queue that an earlier entry has deleted ended then, even if some were still scheduled.
     let was_deleted = |id: Id| !before.contains_key(&id) && model.id_base.strip(id).index() < index;
     let has_ended = |event: &Event| matches!(event, Event::Unscheduled { delayed, .. } if delayed.destination.is_some_and(was_deleted));
     let predicted = Vec::from_iter(steps.iter().flat_map(predict).filter(|it| !it.event.is_some_and(has_ended)));
-    // That effect only feeds the log. The skips themselves are compared through the counters.
     let others = effects.iter().filter(|effect| !["TargetSkipped", "JobsEnded"].contains(&kind(effect)));
     let others = others.filter(|effect| !WORK.contains(&kind(effect)));
     let mut reported = Vec::from_iter(others.flat_map(|effect| single_effects(effect)).map(without_wording));
@@ -109,7 +127,28 @@ pub fn follow(model: &mut Model, index: u64, entry: &Bytes, effects: &[String]) 
         message: expected.and_then(|it| it.event?.message()).or(message).cloned(),
         place: named.first().copied().map(Destination::place).or_else(|| events().find_map(Event::place).cloned()),
         steps: steps.clone(),
+        is_loss: expected.is_some_and(|it| kind(&it.text) == "Appended" && actual.is_none())
+            || (expected.is_none() && actual.is_some_and(|it| kind(it) == "Withdrawn")),
     }))
+}
+
+/// Describes the first inbox or queue for which the state machine has skipped more messages than the model.
+fn different_skips(steps: &[Step], effects: &[String]) -> Option<(String, String)> {
+    let mut skipped = BTreeMap::<&str, u64>::new();
+    for effect in effects.iter().filter(|effect| kind(effect) == "TargetSkipped") {
+        *skipped.entry(effect.split_once(", is_offline")?.0).or_default() +=
+            number(effect.rsplit_once(", ")?.1, "messages: ")?;
+    }
+    skipped.into_iter().find_map(|(target, actual)| {
+        let is_same = |event: &&Event| {
+            let Event::Skipped { place: Place { namespace, address, .. }, .. } = event else { return false };
+            let is_queue = matches!(address, Address::Queue(_));
+            let name = address.name().expect("an inbox or a queue has a name");
+            target == format!("TargetSkipped {{ namespace: {namespace:?}, name: {name:?}, is_queue: {is_queue}")
+        };
+        let expected = steps.iter().flat_map(|step| &step.events).filter(is_same).count() as u64;
+        (actual > expected).then(|| (format!("{expected} skipped"), format!("{target}, messages: {actual} }}")))
+    })
 }
 
 /// The reports in the effects called `name`. One about work that the model does not know is left out.

@@ -17,6 +17,9 @@ use crate::{Destination, Role};
 
 impl Draw<'_> {
     pub(super) fn bulk_command(&self) -> Option<Bytes> {
+        if !self.model.held_copies.is_empty() && self.flag() {
+            return self.suspension_command();
+        }
         match self.dice.below(10) {
             0..3 => self.send_burst(),
             3 => self.set_last_value(),

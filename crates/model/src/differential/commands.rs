@@ -25,7 +25,7 @@ use crate::{Producer, Role};
 pub(super) type DrawCommand = fn(&Draw<'_>) -> Option<Bytes>;
 
 /// The kinds of command, with their usual weights.
-pub(super) const KINDS: [(usize, DrawCommand); 27] = [
+pub(super) const KINDS: [(usize, DrawCommand); 28] = [
     (14, |draw| draw.send_with_options()),
     (6, |draw| draw.send_plain()),
     (3, |draw| draw.ack_and_send()),
@@ -51,6 +51,7 @@ pub(super) const KINDS: [(usize, DrawCommand); 27] = [
     (6, |draw| draw.operate(draw.queue_operation()?)),
     (6, |draw| draw.operate(draw.topic_operation()?)),
     (3, |draw| draw.tier_messages()),
+    (12, |draw| draw.suspension_command()),
     (1, |draw| draw.operate(draw.cluster_operation())),
     (4, |draw| draw.operate(Operation::Access(draw.access_change()))),
 ];

@@ -6,7 +6,7 @@ use restante_proto::queue::{Nack, Settlement, Tags};
 use restante_proto::request::command::Command;
 use restante_proto::request::operation::Operation;
 use restante_proto::routing::{Arguments, ConnectionLabel, QueueDeclaration, RoutingChange, Value};
-use restante_proto::{Epoch, Name, Tag};
+use restante_proto::{Epoch, Name, Sequence, Tag};
 
 use super::commands::encode;
 use super::draw::Draw;
@@ -105,7 +105,14 @@ impl Draw<'_> {
         let (&consumer, of) = self.dice.choose(own.filter(|(_, it)| it.bound.is_some()))?;
         let request_id = self.request_id();
         let connection = if self.dice.one_in(8) { self.open_connection_id() } else { of.connection() };
-        let command = match self.dice.below(6) {
+        let command = match self.dice.below(9) {
+            6.. => {
+                let last = self.model.producers.get(&connection?)?.last;
+                let up_to = Sequence(last.0 + self.dice.pick(&[0, 1, 30]));
+                let acks = vec![(consumer, Tags { first: Tag(self.dice.below(3)), last: Tag(of.last_tag.0 + 2) })];
+                Operation::Routing { connection, change: Box::new(RoutingChange::AnnounceAcks { up_to, acks }) }
+                    .command(request_id)
+            }
             0 => Operation::Routing { connection, change: Box::new(RoutingChange::CancelConsumer(consumer)) }
                 .command(request_id),
             1 => Command::Detach {

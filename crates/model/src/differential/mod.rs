@@ -19,10 +19,12 @@ mod relations;
 mod releases;
 mod replica;
 mod routing;
+mod suspension;
 
 use std::fmt;
 
 use bytes::{Bytes, BytesMut};
+use restante_proto::limits::SESSION_EVICTION_MS;
 use restante_proto::limits::quota::ClusterQuota;
 use restante_proto::messaging::sharing::Address;
 use restante_proto::release::Release;
@@ -275,7 +277,7 @@ impl Run {
     fn draw_stamp(&self, dice: &Dice) -> Stamp {
         let now = self.model.now;
         match dice.below(60) {
-            0 => now.plus_ms(dice.pick(&[2000, 10_000, 30_000, 1_000_000, 3_000_000])),
+            0 => now.plus_ms(dice.pick(&[2000, 10_000, 30_000, 1_000_000, 3_000_000, SESSION_EVICTION_MS])),
             1 => Stamp { utc: Timestamp(now.utc.0.saturating_add_signed(dice.pick(&[-40, 40]))), ..now },
             2 => now.minus_ms(1),
             3..=6 => {
@@ -336,7 +338,7 @@ impl Run {
         // A leader admits no command that would halt the state machine. Long runs would only be slow.
         let is_admitted = match Command::decode(&payload).ok()?.0 {
             Command::RaiseFeatureLevel { level } => level <= FeatureLevel::SUPPORTED,
-            command => command.id_count() < 100,
+            command => command.id_count() < 100 && command.feature_level() <= model.feature_level,
         };
         is_admitted.then(|| (if dice.one_in(20) { draw::logged_in(dice, model, &self.actors) } else { by }, payload))
     }

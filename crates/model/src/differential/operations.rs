@@ -9,7 +9,7 @@ use restante_proto::monitoring::cluster::VoterCount;
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::request::operation::Operation::*;
 use restante_proto::request::operation::{MembershipChange, Operation};
-use restante_proto::security::access::{AccessChange, ListChange, NamespaceQuota, TokenKind};
+use restante_proto::security::access::{AccessChange, AlsoDeleted, ListChange, NamespaceQuota, TokenKind};
 use restante_proto::security::permission::{Action, Kind, Permission};
 
 use super::draw::Draw;
@@ -166,6 +166,11 @@ impl Draw<'_> {
             6 => DeleteCursor { topic, name: self.cursor() },
             7..10 => self.open_cursor().map(|(cursor, up_to)| CommitCursor { cursor, up_to, close: self.flag() })?,
             10 | 11 => Unsubscribe { subscriber: self.address(), filter: self.filter() },
+            12..16 => SetSubscription {
+                subscriber: self.address(),
+                filter: self.filter(),
+                when_full: self.dice.maybe(|| self.when_full()),
+            },
             _ => Subscribe { subscriber: self.address(), filter: self.filter(), when_full: self.when_full() },
         })
     }
@@ -234,7 +239,10 @@ impl Draw<'_> {
                 roles: dice.maybe(|| self.list_change(|| self.role())),
                 disabled: dice.maybe(|| self.flag()),
             },
-            2 => AccessChange::DeleteUser { user },
+            2 => AccessChange::DeleteUser {
+                user,
+                also: AlsoDeleted { objects: !dice.one_in(3), delayed_messages: dice.one_in(3) },
+            },
             3 if self.flag() => AccessChange::ImportPassword { user, hash: "imported".into() },
             3 => AccessChange::SetPasswordHash { user, hash: dice.maybe(|| "hash".into()) },
             4 => AccessChange::CreateRole { role, permissions: dice.some(|| self.permission()) },

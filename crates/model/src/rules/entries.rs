@@ -37,6 +37,7 @@ impl Model {
     ) -> (Vec<Step>, Option<&'static str>) {
         let (header, batches) = decode_entry(entry).expect("a committed entry can be decoded");
         self.applied = index;
+        let before = (!self.is_before_0_5()).then(|| self.destinations.clone());
         self.entry.work.reports = reports;
         let previous = self.now.elapsed;
         if header.time.elapsed >= previous {
@@ -72,6 +73,8 @@ impl Model {
         }
         self.delete_unused_queues();
         self.apply_policies();
+        self.review_holders();
+        self.check_held();
         self.update_dependents();
         self.review();
         self.remove_orphans();
@@ -80,6 +83,7 @@ impl Model {
         self.defer_created_queues();
         steps.push(self.step(Cause::EndOfEntry));
         steps.retain(|step| !step.events.is_empty() || !matches!(step.cause, Cause::Timers | Cause::EndOfEntry));
+        before.into_iter().for_each(|before| self.check_gaps(&before, &steps));
         self.check_progress();
         self.paused_at.take_if(|_| self.entry.is_resuming);
         (steps, std::mem::take(&mut self.entry).work.broken_rule)
@@ -150,6 +154,7 @@ impl Model {
         self.entry.work.namespace = Some(call.namespace());
         self.entry.origin = Some(call.origin);
         self.open_account(&call.actor);
+        self.review_holders();
         match command {
             Command::Send { producer, sequence, confirmed, to } => {
                 let numbering = Numbering { producer, sequence, confirmed };

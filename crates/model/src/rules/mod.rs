@@ -7,6 +7,7 @@ mod delivery;
 mod destinations;
 mod entries;
 mod jobs;
+pub(crate) mod kept;
 mod mqtt;
 mod previous;
 mod requests;

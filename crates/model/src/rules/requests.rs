@@ -23,7 +23,10 @@ fn is_remembered(operation: &Operation) -> bool {
         Operation::Deregister { name, registration } => registration.is_none() && !is_reply_name(name),
         Operation::Routing { change, .. } => {
             use RoutingChange::*;
-            !matches!(**change, OpenConnection { .. } | CloseConnection(_) | CancelConsumer(_) | TouchQueue(_))
+            !matches!(
+                **change,
+                OpenConnection { .. } | CloseConnection(_) | CancelConsumer(_) | TouchQueue(_) | AnnounceAcks { .. }
+            )
         }
         Operation::Bridge { change, .. } => match &**change {
             BridgeChange::CopyLastValues | BridgeChange::Commit { .. } => false,
@@ -108,12 +111,14 @@ impl Model {
         | EndSession { client: name }
         | Purge(Address::Inbox(name))
         | Subscribe { subscriber: Address::Inbox(name), .. }
+        | SetSubscription { subscriber: Address::Inbox(name), .. }
         | Unsubscribe { subscriber: Address::Inbox(name), .. }
         | CancelScheduled { to: Address::Inbox(name), .. } = &operation
             && let Ok(client) = self.client(namespace, name)
         {
             self.usable_inbox(&call.actor, client)?;
-            let changes_feed = matches!(operation, SetInbox { .. } | Subscribe { .. } | Unsubscribe { .. });
+            let changes_feed =
+                matches!(operation, SetInbox { .. } | Subscribe { .. } | SetSubscription { .. } | Unsubscribe { .. });
             ensure(!changes_feed || client.bridge.is_none(), invalid("a bridge's definition decides that"))?;
         }
         if !matches!(operation, Routing { connection: Some(_), .. }) {
@@ -191,7 +196,12 @@ impl Model {
             DeleteTopic { topic } => self.delete_topic(namespace, &topic)?,
             SetRetention { topic, retention: Some(retention) } => self.retain_topic(call, &topic, retention)?,
             SetRetention { topic, retention: None } => self.stop_retaining(namespace, &topic)?,
-            Subscribe { subscriber, filter, when_full } => self.subscribe(call, &subscriber, filter, when_full)?,
+            Subscribe { subscriber, filter, when_full } => {
+                self.subscribe(call, &subscriber, filter, (Some(when_full), true))?
+            }
+            SetSubscription { subscriber, filter, when_full } => {
+                self.subscribe(call, &subscriber, filter, (when_full, false))?
+            }
             Unsubscribe { subscriber, filter } => self.unsubscribe(namespace, &subscriber, filter)?,
             CommitCursor { cursor, up_to, close } => self.commit_cursor(call, &cursor, up_to, close)?,
             DeleteCursor { topic, name } => self.delete_cursor(self.topic_log(namespace, &topic)?.id, name)?,

@@ -122,7 +122,8 @@ impl Model {
             + self.exchanges.count()
             + self.cancelled_jobs.count()
             + self.dead_letters.count()
-            + self.parked_letters.count();
+            + self.parked_letters.count()
+            + self.held_copies.count();
         self.entry.work.commands = commands;
     }
 
@@ -164,6 +165,7 @@ impl Model {
     pub(super) fn resume_work(&mut self) {
         let mut resumed = self.entry.work.reports.resumed.clone();
         resumed.retain(|it| !matches!(it.work, Work::DelayedSweep | Work::Delays | Work::Expiry | Work::Backoffs));
+        resumed.retain(|it| it.work != Work::HeldCopies || it.step == 0);
         self.entry.work.is_behind = !self.unfinished.is_empty();
         self.require(self.unfinished.is_empty() || !resumed.is_empty(), "every entry resumes unfinished work");
         for WorkReport { work, log, .. } in resumed {
@@ -174,6 +176,8 @@ impl Model {
                 (Work::DeletedLetters, _) => self.discard_letters(id),
                 (Work::DeletedParkedLetters, _) => self.discard_parked(id),
                 (Work::CancelledJobs, _) => self.discard_all_cancelled(id),
+                (Work::HeldCopies, Some(Rest::From(from))) => self.release_held(id, from),
+                (Work::DeletedHeldCopies, _) => self.discard_held(id),
                 (Work::Release, _) => self.release_remains(id),
                 (_, Some(Rest::Cancellation(rest))) => _ = self.drop_scheduled(rest),
                 (_, Some(Rest::After(roles, after))) => self.apply_quotas(roles, after),

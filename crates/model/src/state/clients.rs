@@ -290,4 +290,6 @@ pub struct ModelSession {
     pub superseded: Vec<restante_proto::messaging::session::Superseded>,
     /// The topic from which the unfinished replay of each filter continues.
     pub replays: Table<Name, Name>,
+    /// When it lost its connection, while it is offline and has no expiry.
+    pub away_since: Option<Time>,
 }

@@ -1,8 +1,10 @@
 //! AMQP connections, and the queues that they declare.
 
+use std::collections::BTreeMap;
+
 use restante_proto::routing::{AppliedPolicy, ArgumentLayers};
 use restante_proto::routing::{Arguments, ConnectionId, ConnectionLabel, QueueDeclaration, QueueRules, arguments};
-use restante_proto::{Name, Time, Timestamp};
+use restante_proto::{Id, Name, Sequence, Time, Timestamp};
 
 use crate::Owner;
 
@@ -53,6 +55,19 @@ pub struct Connection {
     pub label: ConnectionLabel,
     /// When it was opened.
     pub opened_at: Timestamp,
+    /// What its announced acks allow.
+    pub overdraft: Overdraft,
+}
+
+/// The acks that wait for the blocked publishes of a connection.
+#[derive(Debug, Clone, Default)]
+pub struct Overdraft {
+    /// The sequence of the last publish that it covers.
+    pub up_to: Sequence,
+    /// The messages and bytes that the acks will free in each queue, less what publishes have used of them.
+    pub credit: BTreeMap<Id, (u64, u64)>,
+    /// The bytes that they will free in all queues, less what publishes have stored.
+    pub bytes: u64,
 }
 
 /// What a consumer has in addition if its leases last as long as a connection.

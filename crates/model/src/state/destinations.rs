@@ -71,6 +71,10 @@ pub struct Destination {
     pub topic: RetainedTopic,
     /// Set if it is a client that is the end of a bridge.
     pub bridge: Option<Box<BridgeEnd>>,
+    /// Number of missed messages that no pending message reports yet.
+    pub missed: u64,
+    /// The running number of the next copy that is held for it. It starts over when none is held.
+    pub next_held: u64,
 }
 
 /// What a subscription is attached to.
@@ -95,6 +99,8 @@ pub struct Subscribed {
     pub is_of_session: bool,
     /// Whether that session receives at QoS 0.
     pub is_at_most_once: bool,
+    /// Whether a request has stated `when_full`.
+    pub is_stated: bool,
 }
 
 /// What an inbox has besides its messages.

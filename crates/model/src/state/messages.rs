@@ -171,6 +171,44 @@ pub struct ParkedLetter {
     pub routed_in: u64,
 }
 
+/// A copy that has not entered its inbox or queue, because the owners of its route are disabled or expired.
+#[derive(Debug, Clone)]
+pub struct HeldCopy {
+    /// The copy. That of a dead letter has its route in its history.
+    pub stored: Stored,
+    /// How it was routed.
+    pub route: HeldRoute,
+    /// Whether a purge has covered it.
+    pub is_purged: bool,
+}
+
+/// How a [`HeldCopy`] was routed.
+#[derive(Debug, Clone, Default)]
+pub enum HeldRoute {
+    /// It was published to its topic.
+    #[default]
+    Topic,
+    /// This user has published it to this exchange. It has crossed to its topic, if it has one.
+    Exchange(Name, Owner),
+    /// It is a dead letter.
+    DeadLetter,
+    /// It waits only for the copies before it.
+    Released,
+}
+
+/// What a route does if its target is full, from the most protective to the least.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Handling {
+    /// The publisher waits, or is rejected.
+    Wait,
+    /// No one has chosen to skip, so a queue keeps its copies up to the cluster's quota.
+    Keep,
+    /// The target misses the copy.
+    Skip,
+    /// The route's owners are disabled or expired, so the copy is held even if the target has room.
+    Hold,
+}
+
 /// A job's part in the concurrency limit of its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Slot {

@@ -91,6 +91,8 @@ pub struct Model {
     pub dead_letters: Table<(u64, u64), WaitingLetter>,
     /// The routed dead letters that wait, by the logs of their queue and their target, and by their running number.
     pub parked_letters: Table<(u64, u64, u64), ParkedLetter>,
+    /// The copies that are held for suspended routes, by the log of their inbox or queue and a running number.
+    pub held_copies: Table<(u64, u64), HeldCopy>,
     /// The cancelled jobs that are kept for a retry, by the log of their queue and a running number.
     pub cancelled_jobs: Table<(u64, u64), CancelledJob>,
     /// The jobs that are unique, wait for others or are waited for.

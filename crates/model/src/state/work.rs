@@ -93,7 +93,7 @@ work! {
     Length,
     /// Discards the dead letters that a deleted queue could not route: their running number.
     DeletedLetters,
-    /// Moves the parked dead letters that a queue can take, and discards those of its own whose targets are deleted: the number that
+    /// Moves the parked dead letters that a queue can take, and those of its own whose targets are deleted: the number that
     /// the step has dealt with.
     ParkedLetters,
     /// Discards the parked dead letters of a deleted queue: the log of the next one's target, and its running number.
@@ -102,6 +102,11 @@ work! {
     CancelledJobs,
     /// Moves the ready messages of a queue into the buffers of its bridges: offset.
     Forwarding,
+    /// Releases or ends the copies that are held for an inbox or a queue: their running number. It is reported as resumed whenever it
+    /// starts.
+    HeldCopies,
+    /// Discards the copies that were held for a deleted inbox or queue: their running number.
+    DeletedHeldCopies,
 }
 
 /// A place in the order of some [`Work`]: a time in milliseconds or 0, and two numbers that break ties.

@@ -12,7 +12,7 @@ use restante_proto::routing::{
     Binding, ConnectionId, ExchangeDeclaration, ExchangeInfo, RoutingAnswer, RoutingError, RoutingOutcome,
     RoutingQuery, Value, headers,
 };
-use restante_proto::security::access::{AccessChange, ListChange};
+use restante_proto::security::access::{AccessChange, AlsoDeleted, ListChange};
 use restante_proto::security::auth::Actor;
 use restante_proto::wire::client::SendFailure;
 use restante_proto::{ErrorCode, NamespaceId, SendOutcome, SendRejection, Sequence};
@@ -226,7 +226,7 @@ fn bindings_act_with_the_permissions_of_their_owner() {
     log.operate(Operation::Access(AccessChange::UpdateUser { user: user.clone(), roles, disabled: None })).unwrap();
     assert_eq!(log.publish(connection, "own", "", ""), reached(0));
     log.bind("own", "a", "");
-    log.operate(Operation::Access(AccessChange::DeleteUser { user })).unwrap();
+    log.access(AccessChange::DeleteUser { user, also: AlsoDeleted { objects: true, delayed_messages: false } });
     assert_eq!((log.publish(connection, "own", "", ""), log.state.totals().bindings), (reached(1), 1));
 }
 
@@ -247,7 +247,7 @@ fn routes_outlast_a_user_once_another_has_declared_them() {
     assert_eq!((log.state.totals().bindings, info(&log, "amq.fanout").unwrap().bindings), (8, 1));
     // Neither the first user nor the latest remains.
     for user in users.into_iter().filter(|user| user.as_str() != "user1") {
-        log.operate(Operation::Access(AccessChange::DeleteUser { user })).unwrap();
+        log.operate(Operation::Access(AccessChange::DeleteUser { user, also: Default::default() })).unwrap();
     }
     log.restart();
     log.publish(connection, "", "delay", "late").unwrap();

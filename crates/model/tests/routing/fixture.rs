@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use restante_model::conformance::follow;
 use restante_model::{Destination, Event, Model, Response, Role};
-use restante_proto::messaging::sharing::{SendOptions, Target};
+use restante_proto::messaging::sharing::{Address, SendOptions, Target, WhenFull};
+use restante_proto::queue::QueueSetting;
 use restante_proto::request::command::{Command, decode_content, encode_content};
 use restante_proto::request::operation::{Operation, Outcome};
 use restante_proto::request::query::{Answer, Query};
@@ -13,14 +14,15 @@ use restante_proto::routing::{
     Arguments, Binding, BindingTarget, ConnectionId, ConnectionLabel, ExchangeDeclaration, ExchangeKind,
     QueueDeclaration, RoutingAnswer, RoutingChange, RoutingOutcome, RoutingQuery, Value, headers,
 };
+use restante_proto::security::access::AccessChange;
 use restante_proto::security::auth::Actor;
-use restante_proto::security::permission::Grants;
+use restante_proto::security::permission::{Grants, Permission};
 use restante_proto::storage::batch::{Batch, BatchHeader, encode_entry_with};
 use restante_proto::wire::client::SendFailure;
 use restante_proto::wire::peer::InitialSettings;
 use restante_proto::{
-    ErrorCode, FeatureLevel, IdBase, Name, Origin, ProducerId, RequestId, Scope, SendOutcome, Sequence, Stamp, Time,
-    Timestamp,
+    ErrorCode, FeatureLevel, IdBase, Name, NamespaceId, Origin, ProducerId, RequestId, Scope, SendOutcome, Sequence,
+    Stamp, Time, Timestamp,
 };
 use restante_state::{MemoryStore, StateMachine, WorkLimits};
 
@@ -34,6 +36,10 @@ pub fn text(text: &str) -> Value {
 
 pub fn arguments(pairs: &[(&str, Value)]) -> Arguments {
     pairs.iter().map(|(name, value)| (name.to_string(), value.clone())).collect()
+}
+
+pub fn permissions(texts: &[&str]) -> Vec<Permission> {
+    texts.iter().map(|text| text.parse().unwrap()).collect()
 }
 
 pub fn binding(exchange: &str, queue: &str, key: &str) -> Binding {
@@ -91,6 +97,24 @@ impl Log {
 
     /// Applies one command as an entry.
     pub fn apply(&mut self, command: &Command<'_>, content: &[u8]) -> Vec<Event> {
+        self.append(0, false, &[self.batch(command, content)])
+    }
+
+    /// Returns the state machine's effects of a publish that the model cannot follow, because it does not count the cost of matching.
+    pub fn publish_without_model(mut self, producer: ProducerId, exchange: &str, key: &str) -> Vec<String> {
+        let confirmed = self.model.producers[&producer].last;
+        let (sequence, to) = (Sequence(confirmed.0 + 1), Target::Exchange(exchange));
+        let send = Command::SendWithOptions { producer, sequence, confirmed, to, options: SendOptions::default() };
+        let content = encode_content(&vec![(headers::ROUTING_KEY.to_owned(), key.to_owned())], b"");
+        let entry = encode_entry_with(self.model.now, false, &[self.batch(&send, &content)]);
+        let mut effects = Vec::new();
+        self.state
+            .apply_entry(self.model.applied + 1, &entry, &mut |effect| effects.push(format!("{effect:?}")))
+            .unwrap();
+        effects
+    }
+
+    fn batch(&self, command: &Command<'_>, content: &[u8]) -> Batch {
         let origin = self.origin;
         let mut frames = BytesMut::new();
         Command::ActAs(self.actor.clone()).put(&mut frames, &[]);
@@ -100,7 +124,7 @@ impl Log {
         let bytes = frames.len() as u32;
         let commands = command.id_count();
         let header = BatchHeader { scope: Scope::DEFAULT, origin, sequence, bytes, commands, formed_at };
-        self.append(0, false, &[Batch { header, frames: frames.freeze() }])
+        Batch { header, frames: frames.freeze() }
     }
 
     /// Moves the time on with one entry, and finishes the work that is then due.
@@ -163,6 +187,43 @@ impl Log {
         }
     }
 
+    pub fn access(&mut self, change: AccessChange) {
+        self.operate(Operation::Access(change)).unwrap();
+    }
+
+    /// Creates a user, and a role of the same name with these permissions.
+    pub fn add_user(&mut self, user: &str, allowed: &[&str]) {
+        self.access(AccessChange::CreateRole { role: name(user), permissions: permissions(allowed) });
+        self.access(AccessChange::CreateUser { user: name(user), roles: vec![name(user)] });
+    }
+
+    pub fn act_as(&mut self, user: &str, act: impl FnOnce(&mut Self)) {
+        self.actor.subject = Some(self.model.stored_user(NamespaceId::DEFAULT, &name(user)));
+        act(self);
+        self.actor = Actor::default();
+    }
+
+    pub fn disable(&mut self, user: &str) {
+        self.access(AccessChange::UpdateUser { user: name(user), roles: None, disabled: Some(true) });
+    }
+
+    pub fn enable(&mut self, user: &str) {
+        self.access(AccessChange::UpdateUser { user: name(user), roles: None, disabled: Some(false) });
+    }
+
+    pub fn set(&mut self, queue: &str, setting: QueueSetting) {
+        self.operate(Operation::UpdateQueue { queue: name(queue), settings: vec![setting] }).unwrap();
+    }
+
+    pub fn subscribe(&mut self, queue: &str, filter: &str) {
+        self.subscribe_with(queue, filter, None);
+    }
+
+    pub fn subscribe_with(&mut self, queue: &str, filter: &str, when_full: Option<WhenFull>) {
+        let subscriber = Address::Queue(name(queue));
+        self.operate(Operation::SetSubscription { subscriber, filter: name(filter), when_full }).unwrap();
+    }
+
     pub fn connect(&mut self) -> ConnectionId {
         match self.change(None, RoutingChange::OpenConnection { server: name("a"), label: ConnectionLabel::default() })
         {
@@ -204,6 +265,15 @@ impl Log {
         let send = Command::SendWithOptions { producer, sequence: Sequence(confirmed.0 + 1), confirmed, to, options };
         let mut events = self.apply(&send, &encode_content(&headers, payload.as_bytes())).into_iter();
         events.find_map(|event| if let Event::Sent { result, .. } = event { Some(result) } else { None }).unwrap()
+    }
+
+    pub fn send_plain(
+        &mut self,
+        sender: ProducerId,
+        to: Target<'_>,
+        payload: &str,
+    ) -> Result<SendOutcome, SendFailure> {
+        self.send(sender, to, SendOptions::default(), &[], payload)
     }
 
     pub fn publish(

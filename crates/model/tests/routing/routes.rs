@@ -1,17 +1,16 @@
 //! Every kind of route beside a healthy one, and the crossing between topics and `amq.topic`.
 
-use restante_proto::messaging::sharing::{Address, SendOptions, Target, WhenFull};
+use restante_proto::messaging::sharing::Target;
 use restante_proto::queue::QueueSetting;
 use restante_proto::request::operation::Operation;
 use restante_proto::routing::{ConnectionId, ExchangeKind, RouteKind, TOPIC_EXCHANGE, Value};
 use restante_proto::security::access::{AccessChange, ListChange};
 use restante_proto::security::auth::{Actor, Claims, Subject, UserKind};
 use restante_proto::security::ownership::SharedObject;
-use restante_proto::security::permission::Permission;
 use restante_proto::wire::client::SendFailure;
 use restante_proto::{NamespaceId, SendOutcome, SendRejection, Timestamp};
 
-use crate::fixture::{Log, name, text};
+use crate::fixture::{Log, name, permissions, text};
 
 /// The topic, or the exchange.
 const SOURCE: &str = "events";
@@ -26,10 +25,11 @@ enum Trouble {
     Deleted,
     Paused,
     /// The owner of the route is disabled.
-    Revoked,
+    Disabled,
 }
 
-const TROUBLES: [Trouble; 5] = [Trouble::Full, Trouble::Forbidden, Trouble::Deleted, Trouble::Paused, Trouble::Revoked];
+const TROUBLES: [Trouble; 5] =
+    [Trouble::Full, Trouble::Forbidden, Trouble::Deleted, Trouble::Paused, Trouble::Disabled];
 
 /// What becomes of the copies for a target in trouble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +37,7 @@ enum Handling {
     Delivered,
     /// They are counted as skipped.
     Skipped,
-    /// They arrive once the target has room.
+    /// They arrive once the target has room, or the owner is back.
     Parked,
     /// The route has ended with its target.
     Unrouted,
@@ -47,9 +47,9 @@ enum Handling {
 fn row(kind: RouteKind) -> ([Handling; 5], Option<RouteKind>) {
     use Handling::*;
     match kind {
-        RouteKind::Subscription => ([Skipped, Skipped, Unrouted, Delivered, Skipped], Some(RouteKind::Binding)),
-        RouteKind::Binding => ([Skipped, Skipped, Unrouted, Delivered, Skipped], Some(RouteKind::DeadLetter)),
-        RouteKind::DeadLetter => ([Parked, Skipped, Unrouted, Delivered, Skipped], None),
+        RouteKind::Subscription => ([Delivered, Skipped, Unrouted, Delivered, Parked], Some(RouteKind::Binding)),
+        RouteKind::Binding => ([Delivered, Skipped, Unrouted, Delivered, Parked], Some(RouteKind::DeadLetter)),
+        RouteKind::DeadLetter => ([Parked, Skipped, Unrouted, Delivered, Parked], None),
     }
 }
 
@@ -57,48 +57,12 @@ fn kinds() -> impl Iterator<Item = RouteKind> {
     std::iter::successors(Some(RouteKind::Subscription), |kind| row(*kind).1)
 }
 
-fn permissions(texts: &[&str]) -> Vec<Permission> {
-    texts.iter().map(|text| text.parse().unwrap()).collect()
-}
-
 impl Log {
-    fn access(&mut self, change: AccessChange) {
-        self.operate(Operation::Access(change)).unwrap();
-    }
-
-    fn add_user(&mut self, user: &str, allowed: &[&str]) {
-        self.access(AccessChange::CreateRole { role: name(user), permissions: permissions(allowed) });
-        self.access(AccessChange::CreateUser { user: name(user), roles: vec![name(user)] });
-    }
-
-    fn act_as(&mut self, user: &str, act: impl FnOnce(&mut Self)) {
-        self.actor.subject = Some(self.model.stored_user(NamespaceId::DEFAULT, &name(user)));
-        act(self);
-        self.actor = Actor::default();
-    }
-
-    fn disable(&mut self, user: &str) {
-        self.access(AccessChange::UpdateUser { user: name(user), roles: None, disabled: Some(true) });
-    }
-
-    fn set(&mut self, queue: &str, setting: QueueSetting) {
-        self.operate(Operation::UpdateQueue { queue: name(queue), settings: vec![setting] }).unwrap();
-    }
-
-    fn subscribe(&mut self, queue: &str, filter: &str) {
-        let subscriber = Address::Queue(name(queue));
-        self.operate(Operation::Subscribe { subscriber, filter: name(filter), when_full: WhenFull::Skip }).unwrap();
-    }
-
     fn add_route(&mut self, kind: RouteKind, queue: &str) {
         match kind {
             RouteKind::Subscription => self.subscribe(queue, SOURCE),
             RouteKind::Binding | RouteKind::DeadLetter => self.bind(SOURCE, queue, ""),
         }
-    }
-
-    fn send_plain(&mut self, sender: ConnectionId, to: Target<'_>, payload: &str) -> Result<SendOutcome, SendFailure> {
-        self.send(sender, to, SendOptions::default(), &[], payload)
     }
 
     fn feed(&mut self, sender: ConnectionId, kind: RouteKind, payload: &str) {
@@ -137,7 +101,7 @@ fn handling(kind: RouteKind, trouble: Trouble) -> Handling {
         }),
         Trouble::Deleted => drop(log.operate(Operation::DeleteQueue { queue: name("own") }).unwrap()),
         Trouble::Paused => log.set("own", QueueSetting::Paused(true)),
-        Trouble::Revoked => log.disable("guest"),
+        Trouble::Disabled => log.disable("guest"),
     }
     log.feed(sender, kind, "first");
     log.feed(sender, kind, "second");
@@ -151,6 +115,7 @@ fn handling(kind: RouteKind, trouble: Trouble) -> Handling {
     }
     let at_once = log.payloads("own").len();
     log.set("own", QueueSetting::MaxMessages(None));
+    log.enable("guest");
     log.wait(0);
     match (at_once, log.payloads("own").len(), log.queue("own").counters.skipped) {
         (3, 3, 0) => Handling::Delivered,
@@ -180,7 +145,7 @@ fn route_outlasts_an_owner_if_it_was_repeated_or_handed_over() {
         }
         log.disable("guest");
         log.feed(sender, kind, "disabled");
-        log.access(AccessChange::DeleteUser { user: name("guest") });
+        log.access(AccessChange::DeleteUser { user: name("guest"), also: Default::default() });
         log.wait(0);
         log.feed(sender, kind, "deleted");
         assert_eq!(log.payloads("own"), ["disabled", "deleted"], "{kind:?}, repeated: {is_repeated}");
@@ -239,6 +204,14 @@ fn topics_and_amq_topic_meet_once_the_namespace_allows_it() {
     assert_eq!(log.payloads("both"), ["topic off", "exchange off", "topic on", "exchange on", "exchange reserved"]);
 }
 
+/// Together they take too long to match against a long key of the word `a`.
+fn costly_patterns() -> impl Iterator<Item = String> {
+    (0..300).map(|number| {
+        let prefix = String::from_iter((0..9).map(|bit| if number >> bit & 1 == 1 { "a." } else { "*." }));
+        format!("#.{prefix}{}zz", "*.".repeat(100))
+    })
+}
+
 #[test]
 fn costly_patterns_of_one_user_do_not_stop_the_bindings_of_others() {
     let mut log = Log::new();
@@ -248,10 +221,7 @@ fn costly_patterns_of_one_user_do_not_stop_the_bindings_of_others() {
     ["own", "healthy"].into_iter().for_each(|queue| log.declare_queue(queue, &[]));
     log.bind(SOURCE, "healthy", "#");
     log.bind("amq.fanout", "delay", "");
-    for number in 0..300 {
-        let prefix = String::from_iter((0..9).map(|bit| if number >> bit & 1 == 1 { "a." } else { "*." }));
-        log.act_as("guest", |log| log.bind(SOURCE, "own", &format!("#.{prefix}{}zz", "*.".repeat(100))));
-    }
+    log.act_as("guest", |log| costly_patterns().for_each(|pattern| log.bind(SOURCE, "own", &pattern)));
     let sender = log.connect();
     let key = ["a"; 127].join(".");
     let reached = log.publish(sender, "amq.fanout", &key, "dead letter");
@@ -275,4 +245,17 @@ fn sender_cannot_fill_a_delay_queue_through_a_key_that_its_route_may_not_follow(
         log.wait(10);
     }
     assert_eq!((log.payloads("healthy").len(), log.queue("forbidden").counters.skipped), (1, 4));
+}
+
+#[test]
+fn publish_that_is_too_costly_to_match_for_a_manager_is_rejected() {
+    let mut log = Log::new();
+    log.declare_exchange(SOURCE, ExchangeKind::Topic);
+    ["own", "healthy"].into_iter().for_each(|queue| log.declare_queue(queue, &[]));
+    log.bind(SOURCE, "healthy", "#");
+    costly_patterns().for_each(|pattern| log.bind(SOURCE, "own", &pattern));
+    let sender = log.connect();
+    log.publish(sender, SOURCE, "a", "cheap").unwrap();
+    let effects = log.publish_without_model(sender, SOURCE, &["a"; 127].join("."));
+    assert!(matches!(&effects[..], [_, sent] if sent.contains("Rejected(TooManyInboxes")), "{effects:?}");
 }

@@ -6,7 +6,7 @@ use restante_proto::routing::{ConnectionId, ConnectionLabel, RoutingChange, Rout
 use restante_proto::{ConsumerId, ErrorCode, Id, Name, RequestId, Time};
 
 use crate::state::{ensure, malformed};
-use crate::{Applied, Bound, Connection, Event, Life, Model, Owner};
+use crate::{Applied, Bound, Connection, Event, Life, Model, Overdraft, Owner};
 
 impl Model {
     /// Whether a lease with a deadline or a timeout, or a grace period is running. The leader then writes an entry every second.
@@ -57,6 +57,10 @@ impl Model {
             (_, RoutingChange::CancelConsumer(id)) => {
                 connection.is_some_and(|it| self.bound_to(it).contains(&id)) && self.cancel_consumer(id)
             }
+            (_, RoutingChange::AnnounceAcks { up_to, acks }) => {
+                connection.into_iter().for_each(|id| self.announce_acks(id, up_to, &acks));
+                connection.is_some()
+            }
             (_, change) => return self.change_declared_queue(call, connection, change),
         };
         Ok(RoutingOutcome::Done { existed })
@@ -79,7 +83,8 @@ impl Model {
         let sender = self.ensure_anonymous(owner.clone());
         let id = self.add_producer(call, sender, Some(INTERNAL_REQUEST_ID_MIN));
         self.producers[&id].connected_by = Some(request_id);
-        self.connections.put(id, Connection { owner, server, label, opened_at: self.now.utc });
+        self.connections
+            .put(id, Connection { owner, server, label, opened_at: self.now.utc, overdraft: Overdraft::default() });
         Ok(id)
     }
 

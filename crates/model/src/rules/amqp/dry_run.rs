@@ -22,7 +22,7 @@ use super::matching::{matches_pattern, matches_table, words};
 use crate::rules::destinations::capacity::Load;
 use crate::rules::sending::sends::Route;
 use crate::state::{ensure, valid_name};
-use crate::{Destination, Message, Model, Owner, Role, StoredBinding, covers};
+use crate::{Destination, Handling, Message, Model, Owner, Role, StoredBinding, covers};
 
 /// The routes that a caller may see.
 #[derive(Default)]
@@ -138,7 +138,9 @@ impl Model {
             !self.has_capacity(*id, load) && self.can_free_capacity(*id, load) && !is_tiered
         };
         let budget = self.budget(actor.namespace, None);
-        let Some(mut budget) = budget.filter(|_| !route.recipients.iter().chain(&route.logs).all(displaces)) else {
+        let Some(mut budget) =
+            budget.filter(|_| !route.held.is_empty() || !route.recipients.iter().chain(&route.logs).all(displaces))
+        else {
             return Ok(Vec::new());
         };
         budget.reached_quota().map_or(Ok(()), |limit| Err(SendRejection::StorageQuota { limit }))?;
@@ -161,6 +163,7 @@ impl Model {
             _ if route.suspended.contains(id) => DryRunOutcome::Suspended,
             _ if route.skipped.contains(id) => DryRunOutcome::SkippedFull,
             _ if without_share.contains(id) => DryRunOutcome::SkippedShare,
+            _ if route.held.contains(id) => DryRunOutcome::Suspended,
             _ if route.dead_lettering.contains(id) => DryRunOutcome::DeadLettered,
             _ if route.logs.contains(id) => DryRunOutcome::Retained,
             _ => DryRunOutcome::Delivered,
@@ -190,7 +193,7 @@ impl Model {
                 let status = match self.policy(it, of, topic) {
                     _ if it.is_of_session && is_hidden(topic, filter) => DryRunStatus::SystemTopic,
                     None if self.sessions.contains_key(&of.id) => DryRunStatus::Unreadable,
-                    None => DryRunStatus::Suspended,
+                    None | Some(Handling::Hold) => DryRunStatus::Suspended,
                     Some(policy) if it.is_of_session && self.session_policy(of, it, policy, message).is_none() => {
                         DryRunStatus::Offline
                     }
@@ -296,6 +299,9 @@ impl Model {
             }
             _ if is_to_queue && self.usable_queue(stored.owner.namespace, binding.target.name()).is_err() => {
                 return None;
+            }
+            _ if topic.is_some_and(|topic| self.dormant_binding(stored, topic) == Some(false)) => {
+                (None, route(DryRunStatus::Unreadable))
             }
             _ if self.is_binding_suspended(stored) => (None, route(DryRunStatus::Suspended)),
             _ if !topic.is_none_or(may_read) => (None, route(DryRunStatus::Unreadable)),

@@ -14,7 +14,7 @@ use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{Id, NamespaceId, SendRejection};
 
 use crate::state::{ensure, valid_name};
-use crate::{Destination, Model, Owner, StoredBinding, StoredExchange};
+use crate::{Destination, Handling, Model, Owner, StoredBinding, StoredExchange};
 
 /// How a message enters its first exchange.
 #[derive(Clone, Copy, PartialEq)]
@@ -45,14 +45,16 @@ pub struct Routed<'a> {
 /// Where an exchange routes a message.
 #[derive(Default)]
 pub struct Matched {
-    /// The queues, each with what happens if it is full, or `None` if all bindings to it are suspended.
-    pub queues: BTreeMap<Id, Option<WhenFull>>,
+    /// The queues, each with what happens if it is full, or `None` if no owner of a binding to it has the permission.
+    pub queues: BTreeMap<Id, Option<Handling>>,
+    /// Whether the message was published to a topic, whose publisher cannot be sent a nack.
+    pub is_from_topic: bool,
     /// If it also reaches the topic that its routing key names, whether subscribers may make its publisher wait.
-    pub crossing: Option<WhenFull>,
+    pub crossing: Option<Handling>,
 }
 
 /// One step of a message from an exchange: where it leads, its policy or `None` if it is suspended, and for whom it acts.
-type Step<'a> = (BindingTarget, Option<WhenFull>, Option<&'a Actor>);
+type Step<'a> = (BindingTarget, Option<Handling>, Option<&'a Actor>);
 
 pub(super) fn words(key: &str) -> Vec<&str> {
     if key.is_empty() { Vec::new() } else { key.split('.').collect() }
@@ -153,10 +155,10 @@ impl Model {
     /// queues that the keys name. A queue can make publishers wait only if every step of some path to it may.
     pub fn match_exchange(&self, exchange: &str, routed: Routed<'_>) -> Option<Matched> {
         let namespace = routed.namespace;
-        let mut matched = Matched::default();
+        let mut matched = Matched { is_from_topic: routed.entry == Entry::FromTopic, ..Matched::default() };
         let mut next = match exchange {
-            "" => Vec::from_iter(self.named_queues(routed, None).map(|it| (it, Some(WhenFull::Reject), None))),
-            _ => self.exchange(namespace, exchange).map(|_| self.steps(exchange, routed, WhenFull::Reject))?,
+            "" => Vec::from_iter(self.named_queues(routed, None).map(|it| (it, Some(Handling::Wait), None))),
+            _ => self.exchange(namespace, exchange).map(|_| self.steps(exchange, routed, Handling::Wait))?,
         };
         let mut visited = BTreeSet::new();
         while let Some((target, policy, actor)) = next.pop() {
@@ -166,7 +168,10 @@ impl Model {
                     *known = known.iter().copied().chain(policy).min();
                 }
                 (BindingTarget::Exchange(name), Some(policy)) => {
-                    if *name == *TOPIC_EXCHANGE && actor.is_some_and(|it| self.may_cross(it, routed)) {
+                    if *name == *TOPIC_EXCHANGE
+                        && policy != Handling::Hold
+                        && actor.is_some_and(|it| self.may_cross(it, routed))
+                    {
                         matched.crossing = matched.crossing.into_iter().chain([policy]).min();
                     }
                     if *name != *exchange && visited.insert((name.clone(), policy)) {
@@ -186,15 +191,20 @@ impl Model {
             && self.permits(actor, Action::Publish, Kind::Topic, routed.keys[0])
     }
 
-    /// The queues that the keys name. On the route of `actor` or of a dead letter, `CC` and `BCC` need the sender's permission too.
-    fn named_queues(&self, routed: Routed<'_>, actor: Option<&Actor>) -> impl Iterator<Item = BindingTarget> {
-        let is_checked = actor.is_none() && routed.entry == Entry::Published;
+    /// The queues that the keys name. The route of a user reaches those that it `may_send` to. There, and for a dead letter, `CC` and
+    /// `BCC` need the sender's permission too.
+    fn named_queues(
+        &self,
+        routed: Routed<'_>,
+        may_send: Option<&dyn Fn(&str) -> bool>,
+    ) -> impl Iterator<Item = BindingTarget> + use<> {
+        let is_checked = may_send.is_none() && routed.entry == Entry::Published;
         let may_copy = move |key: &str| {
             routed.sender.is_none_or(|sender| self.actor_of(sender).is_some_and(|it| self.may_publish(&it, "", key)))
         };
         let keys = routed.keys.iter().enumerate().filter(move |(at, key)| *at == 0 || is_checked || may_copy(key));
         let queues = keys.filter_map(move |(_, key)| self.usable_queue(routed.namespace, key).ok());
-        let allowed = queues.filter(move |it| actor.is_none_or(|actor| self.may_publish(actor, "", &it.name)));
+        let allowed = queues.filter(move |it| may_send.is_none_or(|may_send| may_send(&it.name)));
         Vec::from_iter(allowed.map(|it| BindingTarget::Queue(it.name.clone()))).into_iter()
     }
 
@@ -209,16 +219,19 @@ impl Model {
     }
 
     /// The steps from an exchange that a message has reached on a path with this policy.
-    fn steps(&self, name: &str, routed: Routed<'_>, path: WhenFull) -> Vec<Step<'_>> {
+    fn steps(&self, name: &str, routed: Routed<'_>, path: Handling) -> Vec<Step<'_>> {
         let mut steps = self.bound_steps(name, routed, path);
         let is_topic = routed.entry == Entry::FromTopic && name == TOPIC_EXCHANGE;
-        if !is_topic && steps.iter().all(|(_, policy, _)| policy.is_none()) {
+        // A binding whose owner is dormant does not keep the message from the alternate exchange.
+        if !is_topic && steps.iter().all(|(_, _, actor)| actor.is_none()) {
             steps.extend(self.alternate_steps(name, routed, path));
         }
+        // Nothing is counted behind a dormant route.
+        steps.retain(|(_, policy, _)| policy.is_some() || path != Handling::Hold);
         steps
     }
 
-    fn bound_steps(&self, name: &str, routed: Routed<'_>, path: WhenFull) -> Vec<Step<'_>> {
+    fn bound_steps(&self, name: &str, routed: Routed<'_>, path: Handling) -> Vec<Step<'_>> {
         let Routed { namespace, keys, content, .. } = routed;
         let is_from_topic = routed.entry == Entry::FromTopic && name == TOPIC_EXCHANGE;
         let kind = self.exchange(namespace, name).expect("the exchange exists").kind;
@@ -234,36 +247,62 @@ impl Model {
         };
         let steps = matching.filter(|it| !it.is_orphan() && is_usable(&it.binding.target)).filter_map(|it| {
             let target = it.binding.target.clone();
+            if let Some(reads_topic) = self.dormant_binding(it, keys[0]) {
+                return (reads_topic || !is_from_topic).then_some((target, Some(Handling::Hold), None));
+            }
             let Some(actor) = self.standing_actor(&it.owner).filter(|_| !self.is_binding_suspended(it)) else {
                 return Some((target, None, None));
             };
             let manages = self.permits(actor, Action::Manage, Kind::Exchange, name);
             let on_topic = |action| self.permits(actor, action, Kind::Topic, keys[0]);
             let stated = it.binding.when_full().ok().flatten();
-            let waits = match is_from_topic {
-                true if !on_topic(Action::Subscribe) => return None,
-                true => stated == Some(WhenFull::Reject) && manages && on_topic(Action::Manage),
-                false => stated != Some(WhenFull::Skip) && manages,
+            let own = match stated {
+                _ if is_from_topic && !on_topic(Action::Subscribe) => return None,
+                Some(WhenFull::Skip) => Handling::Skip,
+                None if is_from_topic && self.is_before_0_5() => Handling::Skip,
+                _ if manages && (!is_from_topic || on_topic(Action::Manage)) => Handling::Wait,
+                _ => self.without_waiting(),
             };
-            Some((target, Some(if waits { path } else { WhenFull::Skip }), Some(actor)))
+            Some((target, Some(own.max(path)), Some(actor)))
         });
         steps.collect()
     }
 
-    fn alternate_steps(&self, name: &str, routed: Routed<'_>, path: WhenFull) -> Vec<Step<'_>> {
+    /// Whether the owner of a binding could read `topic`, if it is dormant and could otherwise add the binding.
+    pub(super) fn dormant_binding(
+        &self,
+        StoredBinding { owner, binding, .. }: &StoredBinding,
+        topic: &str,
+    ) -> Option<bool> {
+        let actor = Some(&self.accounts[owner]).filter(|actor| self.is_dormant(actor))?;
+        let enabled = self.with_enabled(actor);
+        let reads_topic = enabled.permits(actor, Action::Subscribe, Kind::Topic, topic);
+        enabled.may_bind(actor, &binding.source, &binding.target).then_some(reads_topic)
+    }
+
+    fn alternate_steps(&self, name: &str, routed: Routed<'_>, path: Handling) -> Vec<Step<'_>> {
         if let Some(to) = self.policy_alternate(routed.namespace, name) {
             let target = self.exchange(routed.namespace, to).map(|_| BindingTarget::Exchange(valid_name(to)));
             return Vec::from_iter(target.map(|target| (target, Some(path), None)));
         }
         let Some((_, stored)) = self.stored_exchange(routed.namespace, name) else { return Vec::new() };
         let mut steps = Vec::new();
-        for actor in self.acting_for((&stored.owner, &stored.declarers, &[])) {
-            let waits = self.permits(actor, Action::Manage, Kind::Exchange, name);
-            let policy = Some(if waits { path } else { WhenFull::Skip });
+        let active = self.acting_for((&stored.owner, &stored.declarers, &[])).into_iter().map(|it| (it, false));
+        let dormant =
+            [&self.accounts[&stored.owner]].into_iter().chain(&stored.declarers).filter(|it| self.is_dormant(it));
+        for (actor, is_dormant) in active.chain(dormant.map(|it| (it, true))) {
+            let enabled = is_dormant.then(|| self.with_enabled(actor));
+            let model = enabled.as_deref().unwrap_or(self);
+            let policy = Some(match self.permits(actor, Action::Manage, Kind::Exchange, name) {
+                _ if is_dormant => Handling::Hold,
+                true => path,
+                false => path.max(self.without_waiting()),
+            });
+            let may_send = |queue: &str| model.may_publish(actor, "", queue);
             let targets = match stored.declaration.alternate.as_deref() {
-                _ if !self.permits(actor, Action::Subscribe, Kind::Exchange, name) => Vec::new(),
-                Some("") => self.named_queues(routed, Some(actor)).collect(),
-                Some(to) if self.exchange(routed.namespace, to).is_some() && self.may_publish(actor, to, "") => {
+                _ if !model.permits(actor, Action::Subscribe, Kind::Exchange, name) => Vec::new(),
+                Some("") => self.named_queues(routed, Some(&may_send)).collect(),
+                Some(to) if self.exchange(routed.namespace, to).is_some() && model.may_publish(actor, to, "") => {
                     vec![BindingTarget::Exchange(valid_name(to))]
                 }
                 _ => Vec::new(),
@@ -273,12 +312,12 @@ impl Model {
         steps
     }
 
-    /// Where a message goes whose delay in `exchange` has ended. It does not cross to a topic.
+    /// Where a message goes whose delay in `exchange` has ended, or that was held. It does not cross to a topic.
     pub(in crate::rules) fn match_delayed(&self, exchange: &str, sender: &Owner, content: &[u8]) -> Matched {
         let keys = Vec::from_iter(Envelope::of(content).keys());
         let namespace = sender.namespace;
         let routed = Routed { namespace, entry: Entry::Published, keys: &keys, content, sender: Some(sender) };
-        Matched { crossing: None, ..self.match_exchange(exchange, routed).expect("the exchange exists") }
+        Matched { crossing: None, ..self.match_exchange(exchange, routed).unwrap_or_default() }
     }
 
     /// Where a client's send to an exchange goes.
@@ -289,7 +328,7 @@ impl Model {
         let routed =
             Routed { namespace, entry: Entry::Published, keys: &keys, content, sender: Some(&Owner::of(actor)) };
         let mut matched = self.match_exchange(exchange, routed).ok_or(SendRejection::NoSuchExchange)?;
-        let path = if exchange == TOPIC_EXCHANGE { Some(WhenFull::Reject) } else { matched.crossing };
+        let path = if exchange == TOPIC_EXCHANGE { Some(Handling::Wait) } else { matched.crossing };
         matched.crossing = path.filter(|_| self.may_cross(actor, routed));
         Ok(matched)
     }

@@ -6,6 +6,7 @@ mod dry_run;
 mod exchange_sends;
 pub(super) mod lengths;
 pub(crate) mod matching;
+mod overdraft;
 mod parked;
 pub(crate) mod policies;
 mod rerouting;

@@ -91,28 +91,35 @@ impl Model {
         judged.collect()
     }
 
-    fn first_for_deleted_target(&self, queue: Id) -> Option<Key> {
-        self.parked_by(queue)
-            .map(|(key, _)| *key)
-            .find(|key| !self.destinations.contains_key(&self.id_base.apply(Id(key.1))))
+    /// The first dead letter that a queue has parked for a deleted target, and whether it can leave. It goes to the queue's
+    /// dead-letter queue, which may lack the share for it.
+    fn first_for_deleted_target(&self, queue: Id) -> Option<(Key, bool)> {
+        let mut parked = self.parked_by(queue);
+        let (key, letter) = parked.find(|(key, _)| !self.destinations.contains_key(&self.id_base.apply(Id(key.1))))?;
+        Some((*key, self.is_before_0_5() || self.check_dead_letter_queue(queue, &letter.stored).is_ok()))
     }
 
-    /// When a queue next takes a parked dead letter, or discards one of its own.
+    /// When a queue next takes a parked dead letter, or gives up one of its own.
     pub(super) fn next_unparking(&self, id: Id) -> Option<Time> {
+        let soon = later(self.now.elapsed, limits::DEAD_LETTER_RETRY_MS.1);
         let times = self.lanes_to(id).into_iter().filter_map(|(_, passage)| match passage {
             Passage::Open(..) => Some(self.now.elapsed),
-            Passage::Delayed => Some(later(self.now.elapsed, limits::DEAD_LETTER_RETRY_MS.1)),
+            Passage::Delayed => Some(soon),
             Passage::Closed => None,
         });
-        times.chain(self.first_for_deleted_target(id).map(|_| self.now.elapsed)).min()
+        times
+            .chain(
+                self.first_for_deleted_target(id).map(|(_, can_leave)| if can_leave { self.now.elapsed } else { soon }),
+            )
+            .min()
     }
 
-    /// A queue takes the parked dead letters that it can. Then it discards those of its own whose targets are deleted.
+    /// A queue takes the parked dead letters that it can. Then it moves those of its own out whose targets are deleted.
     pub(super) fn unpark(&mut self, id: Id) {
         for done in 0.. {
             let open = self.lanes_to(id).into_iter().find(|(_, passage)| matches!(passage, Passage::Open(..)));
-            let Some((key, passage)) = open.or(self.first_for_deleted_target(id).map(|key| (key, Passage::Closed)))
-            else {
+            let leaving = self.first_for_deleted_target(id).filter(|(_, can_leave)| *can_leave);
+            let Some((key, passage)) = open.or(leaving.map(|(key, _)| (key, Passage::Closed))) else {
                 return;
             };
             if !self.reaches_in(Work::ParkedLetters, id, done) {
@@ -121,6 +128,10 @@ impl Model {
             let letter = self.parked_letters.take(&key).expect("the dead letter is parked");
             if let Passage::Open(load, admission) = passage {
                 self.enter(id, letter.stored, load, admission);
+            } else if !self.is_before_0_5() {
+                let holder = self.ensure_dead_letter_queue(id);
+                let load = Load::of(&letter.stored.message);
+                self.enter(holder, letter.stored, load, Admission::Accept);
             } else {
                 self.counters.received += 1;
                 Removal::Deleted.count_in(&mut self.counters);
@@ -129,9 +140,9 @@ impl Model {
     }
 
     /// Appends a dead letter to a target that has admitted it.
-    pub(super) fn enter(&mut self, target: Id, stored: Stored, load: Load, admission: Admission) {
+    pub(in crate::rules) fn enter(&mut self, target: Id, stored: Stored, load: Load, admission: Admission) {
         self.free_capacity(target, load);
-        self.append(
+        self.append_routed(
             target,
             Stored { entered_at: self.now.elapsed, failed_in: self.applied, ..stored },
             Arrival::Rerouted,

@@ -1,6 +1,5 @@
 //! The dead letters of declared queues. Each is routed once, in order. A copy that its target cannot take is parked.
 
-use restante_proto::messaging::sharing::WhenFull;
 use restante_proto::queue::{DeadLetter, History};
 use restante_proto::routing::headers::Envelope;
 use restante_proto::routing::{Death, DeathReason, Rerouted, TOPIC_EXCHANGE};
@@ -12,7 +11,7 @@ use crate::rules::amqp::parked::Passage;
 use crate::rules::delivery::retries::shortened;
 use crate::rules::destinations::capacity::Load;
 use crate::state::{Rest, later};
-use crate::{Destination, Model, ParkedLetter, Removal, Stored, WaitingLetter, Work};
+use crate::{Destination, Handling, HeldRoute, Model, ParkedLetter, Removal, Stored, WaitingLetter, Work};
 
 /// A dead letter goes to no queue that it has left since a consumer last rejected it, and nowhere once those are too many to
 /// remember.
@@ -25,6 +24,7 @@ fn may_enter(route: &Rerouted, queue: &Name) -> bool {
 enum Copy {
     Entered(Load, Admission),
     Parked(Box<ParkedLetter>),
+    Held,
     Skipped,
 }
 
@@ -128,7 +128,7 @@ impl Model {
         targets.any(|(target, policy)| policy.is_some() && may_enter(&route, &self.destinations[&target].name))
     }
 
-    fn match_letter(
+    pub(in crate::rules) fn match_letter(
         &self,
         namespace: restante_proto::NamespaceId,
         stored: &Stored,
@@ -253,6 +253,7 @@ impl Model {
             for (target, copy) in copies {
                 match copy {
                     Copy::Entered(load, admission) => entering.push((target, load, admission)),
+                    Copy::Held => self.hold(target, stored.clone(), HeldRoute::DeadLetter),
                     Copy::Parked(parked) => self.parked_letters.put((place.0, self.log_of(target), number), *parked),
                     Copy::Skipped => self.skip(target, &stored.message),
                 }
@@ -288,9 +289,15 @@ impl Model {
             let is_copy = is_named && *to.name != *route.routing_key;
             let is_forbidden = is_named && !self.may_route(origin, &[target]);
             let has_own_key = origin.queue.amqp.iter().any(|it| it.rules.dead_letter_routing_key.is_some());
-            let must_arrive = policy == Some(WhenFull::Reject) && !is_copy && (has_own_key || !is_forbidden);
+            let must_arrive = policy == Some(Handling::Wait) && !is_copy && (has_own_key || !is_forbidden);
             let copy = if policy.is_none() || (is_copy && is_forbidden) {
                 Copy::Skipped
+            } else if policy == Some(Handling::Hold) {
+                if self.fits_offline(to, cost) && admits_move && claim(&to.account) {
+                    Copy::Held
+                } else {
+                    Copy::Skipped
+                }
             } else if self.lanes_of(id).iter().all(|(other, _)| *other != target)
                 && let Passage::Open(load, admission) = self.passage(id, target, &letter)
                 && admits_move

@@ -12,7 +12,8 @@ use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, limits};
 use crate::rules::destinations::capacity::Load;
 use crate::state::{Rest, ensure, invalid};
 use crate::{
-    Applied, Arrival, Binding, Destination, Message, Model, Removal, Role, Stored, Subscribed, Uncopied, Work, covers,
+    Applied, Arrival, Binding, Destination, Handling, Message, Model, Removal, Role, Stored, Subscribed, Uncopied,
+    Work, covers,
 };
 
 /// Bridges decline a job under this build.
@@ -64,8 +65,14 @@ impl Model {
         let when_full = if feed.when_full == BufferPolicy::Reject { WhenFull::Reject } else { WhenFull::Skip };
         for filter in feed.source.filters() {
             let by = end.account.clone();
-            let subscribed =
-                Subscribed { when_full, by, co_owners: Vec::new(), is_of_session: false, is_at_most_once: false };
+            let subscribed = Subscribed {
+                when_full,
+                by,
+                co_owners: Vec::new(),
+                is_of_session: false,
+                is_at_most_once: false,
+                is_stated: false,
+            };
             end.subscriptions.put((filter.clone(), Binding::Filter), subscribed);
         }
     }
@@ -104,7 +111,7 @@ impl Model {
         let carries = |end: &&Destination| {
             end.source_end().is_some_and(|it| it.feed.has_last_values)
                 && end.subscriptions.iter().any(|((filter, _), subscribed)| {
-                    covers(filter, topic) && self.policy(subscribed, end, topic).is_some()
+                    covers(filter, topic) && self.policy(subscribed, end, topic).is_some_and(|it| it != Handling::Hold)
                 })
         };
         for id in Vec::from_iter(self.all(namespace, Role::Client).filter(carries).map(|end| end.id)) {

@@ -121,8 +121,22 @@ impl Model {
             ImportPassword { user, hash } => {
                 return self.change_access(call, SetPasswordHash { user, hash: Some(hash) });
             }
-            DeleteUser { user } => {
-                own.users.take(&user).ok_or_else(|| not_found(AccessKind::User, &user))?;
+            DeleteUser { user, also } => {
+                own.user(&user)?;
+                let subject = Some(self.stored_user(id, &user));
+                let accounts = self.accounts.keys_where(|actor| actor.subject == subject);
+                let is_last = || accounts.iter().any(|owner| self.is_last_owner(owner));
+                ensure(
+                    also.objects || self.is_before_0_5() || !is_last(),
+                    in_use(AccessKind::User, "it is a last owner"),
+                )?;
+                for owner in accounts.into_iter().filter(|_| also.delayed_messages) {
+                    if self.scheduled.values().any(|it| it.owner.as_ref() == Some(&owner)) {
+                        self.cancelled_below.put(owner, call.id);
+                    }
+                }
+                let own = &mut self.namespaces[&id];
+                own.users.take(&user);
                 own.deleted_users.all.push((user.clone(), self.now.utc));
                 self.tokens.remove_where(|token| token.is_of(id, &user));
                 self.emit(Event::AccessChanged);

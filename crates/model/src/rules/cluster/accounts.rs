@@ -1,5 +1,6 @@
 //! Accounts: their shares of the limits, and the deletion of their objects.
 
+use restante_proto::limits::ACK_MARGIN_DIVISOR;
 use restante_proto::limits::usage::{LimitScope, ObjectKey, Resource, ShareExceeded, StoredObject};
 use restante_proto::queue::RetrySetting;
 use restante_proto::request::operation::Outcome;
@@ -11,9 +12,14 @@ use crate::holdings::{Budget, three_quarters};
 use crate::state::{Binding, Model, Owner, RequestKey, Role, StoredSchedule, Subscribed, Work, ensure, invalid};
 
 impl Budget {
+    /// How far a claim may go under `limit`.
+    fn reach(&self, limit: u64) -> u64 {
+        self.overdraft.map_or(limit, |more| limit.saturating_add(limit / ACK_MARGIN_DIVISOR).saturating_add(more))
+    }
+
     /// The namespace's own limit, if it is reached. Unlike a share, the last command may overshoot it.
     pub(in crate::rules) fn reached_quota(&self) -> Option<u64> {
-        self.quota.filter(|quota| self.used() >= *quota)
+        self.quota.filter(|quota| self.used() >= self.reach(*quota))
     }
 
     /// Adds `amount` to what `owner` holds, if that fits its shares.
@@ -26,11 +32,11 @@ impl Budget {
     ) -> Result<(), ShareExceeded> {
         let resource = self.resource;
         if let Some((scope, limit)) = self.of_cluster {
-            ensure(self.used() + amount <= limit, ShareExceeded { resource, scope, limit })?;
+            ensure(self.used() + amount <= self.reach(limit), ShareExceeded { resource, scope, limit })?;
         }
         if let Some(limit) = self.share(model, owner) {
             let scope = if caller == owner { LimitScope::User } else { LimitScope::Owner };
-            ensure(self.used_by(owner) + amount <= limit, ShareExceeded { resource, scope, limit })?;
+            ensure(self.used_by(owner) + amount <= self.reach(limit), ShareExceeded { resource, scope, limit })?;
         }
         self.held.push((owner.clone(), amount));
         Ok(())
@@ -56,7 +62,10 @@ impl Budget {
         bytes: u64,
     ) -> Result<(), ShareExceeded> {
         if let Some((own, limit)) = self.share_of_destination(model, caller, id) {
-            ensure(own + bytes <= limit, ShareExceeded { resource: None, scope: LimitScope::Owner, limit })?;
+            ensure(
+                own + bytes <= self.reach(limit),
+                ShareExceeded { resource: None, scope: LimitScope::Owner, limit },
+            )?;
         }
         self.claim(model, caller, &model.destinations[&id].account, bytes)
     }

@@ -2,6 +2,7 @@
 
 use restante_proto::bridge::{BridgeChange, END_PREFIX};
 use restante_proto::messaging::topic::is_topic;
+use restante_proto::routing::BindingTarget;
 use restante_proto::security::auth::Actor;
 use restante_proto::security::ownership::{ObjectOwner, SharedObject};
 use restante_proto::security::permission::{Action, Kind};
@@ -9,7 +10,7 @@ use restante_proto::{AccessKind, ErrorCode, Id, Name, NamespaceId};
 
 use crate::needs::{bridge_change, to_send};
 use crate::state::{ensure, invalid, not_found};
-use crate::{Binding, Destination, Model, Owner, Role};
+use crate::{Binding, Destination, Model, Owner, Role, StoredBinding};
 
 /// Maximum number of copies of a binding, and of the further owners of any other object.
 pub(in crate::rules) const OWNERS_MAX: usize = 8;
@@ -48,6 +49,23 @@ impl Model {
     pub(crate) fn is_current(&self, actor: &Actor) -> bool {
         !self.is_deleted(actor)
             && actor.subject.iter().filter_map(|it| it.claims()).all(|it| self.now.utc < it.expires_at)
+    }
+
+    /// Whether a subscription, a binding or a schedule would end with `owner`. Those of sessions and exclusive queues do not count.
+    pub(in crate::rules) fn is_last_owner(&self, owner: &Owner) -> bool {
+        let is_sole = |first: &Owner, others: &[Actor]| first == owner && !others.iter().any(|it| self.is_current(it));
+        let mut subscriptions = self.destinations.values().flat_map(|of| of.subscriptions.values());
+        let is_sole_binding = |it: &StoredBinding| {
+            let is_queue = matches!(it.binding.target, BindingTarget::Queue(_));
+            let queue = self.queue(owner.namespace, it.binding.target.name()).ok().filter(|_| is_queue);
+            let mut others =
+                self.copies_of_binding(owner.namespace, &it.binding).into_iter().map(|id| &self.bindings[&id].owner);
+            !queue.is_some_and(|of| of.queue.amqp.iter().any(|it| it.declaration.exclusive))
+                && !others.any(|other| other != owner && !self.is_deleted(&self.accounts[other]))
+        };
+        subscriptions.any(|it| !it.is_of_session && is_sole(&it.by, &it.co_owners))
+            || self.schedules.values().any(|it| is_sole(&it.owner, &it.co_owners))
+            || self.bindings.values().any(|it| it.owner == *owner && !it.is_orphan() && is_sole_binding(it))
     }
 
     /// The owners whose permissions a subscription, route or schedule may use, in the order in which they are checked.

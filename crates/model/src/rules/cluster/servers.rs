@@ -37,7 +37,11 @@ impl Model {
     /// The level never falls, and never exceeds what any member has declared.
     pub(in crate::rules) fn raise_level(&mut self, level: FeatureLevel) {
         if Some(level) <= self.servers.members.values().map(|server| server.level).min() {
+            let was_before_0_5 = self.is_before_0_5();
             self.feature_level = self.feature_level.max(level);
+            if was_before_0_5 && !self.is_before_0_5() {
+                self.start_sharing_offline_quota();
+            }
         }
     }
 }

@@ -289,13 +289,27 @@ impl Model {
 
     /// Like [`Self::can_dead_letter`], but names the limit that refuses the dead letter.
     pub(in crate::rules) fn check_dead_letter(&self, id: Id, stored: &Stored) -> Result<(), ShareExceeded> {
+        if self.destinations[&id].routes_dead_letters() { Ok(()) } else { self.check_dead_letter_queue(id, stored) }
+    }
+
+    /// Checks that the dead-letter queue of a destination may take a message, or may be created.
+    pub(in crate::rules) fn check_dead_letter_queue(&self, id: Id, stored: &Stored) -> Result<(), ShareExceeded> {
         let origin = &self.destinations[&id];
         let Some(budget) = self.budget(origin.namespace, None) else { return Ok(()) };
         match self.queue(origin.namespace, &self.dead_letter_queue(origin)) {
-            _ if origin.routes_dead_letters() => Ok(()),
             Ok(target) => budget.check_move(self, &origin.account, target.id, stored.message.cost()),
             Err(_) => budget.check_reserve(self, &origin.account, limits::DESTINATION_COST_BYTES),
         }
+    }
+
+    pub(in crate::rules) fn ensure_dead_letter_queue(&mut self, id: Id) -> Id {
+        let name = self.dead_letter_queue(&self.destinations[&id]);
+        self.queue(self.destinations[&id].namespace, &name).map(|queue| queue.id).unwrap_or_else(|_| {
+            let account = self.destinations[&id].account.clone();
+            let id = self.spare_id();
+            self.create(id, account, Role::Queue, name).queue.settings = Self::dead_letter_settings();
+            id
+        })
     }
 
     /// The dead-letter queue is created if it is missing, and takes the message even if it is full.
@@ -303,14 +317,8 @@ impl Model {
         if self.destinations[&id].routes_dead_letters() {
             return self.fail_by_routing(id, offset, DeathReason::DeliveryLimit);
         }
-        let Place { namespace, address: origin, .. } = self.place(id);
-        let name = self.dead_letter_queue(&self.destinations[&id]);
-        let target = self.queue(namespace, &name).map(|queue| queue.id).unwrap_or_else(|_| {
-            let account = self.destinations[&id].account.clone();
-            let id = self.spare_id();
-            self.create(id, account, Role::Queue, name).queue.settings = Self::dead_letter_settings();
-            id
-        });
+        let origin = self.place(id).address;
+        let target = self.ensure_dead_letter_queue(id);
         let stored = self.remove(id, offset, Removal::DeadLettered);
         let attempts = stored.history.attempts;
         let error = stored.history.last_error.clone();

@@ -50,7 +50,7 @@ pub(crate) fn longer(a: Option<u64>, b: Option<u64>) -> Option<u64> {
 }
 
 impl Destination {
-    pub(super) fn drops_oldest(&self) -> bool {
+    pub(in crate::rules) fn drops_oldest(&self) -> bool {
         self.role == Role::Topic
             || [self.queue.settings.overflow, self.inbox.settings.overflow].contains(&Overflow::DropOldest)
     }
@@ -163,22 +163,37 @@ impl Model {
         })
     }
 
-    /// Here the headers of the new messages count against a length limit too.
     pub(in crate::rules) fn is_full(&self, id: Id, more: Load) -> bool {
-        let content_bytes = more.bytes.saturating_sub(more.messages * limits::MESSAGE_OVERHEAD_BYTES);
-        self.is_at_quota(id, more) || self.refuses(id, more.messages, content_bytes)
+        self.is_at_quota(id, more) || self.is_too_long(id, more)
     }
 
-    /// The dead letters beyond the limits of their own queue count too.
-    pub(in crate::rules) fn is_at_quota(&self, id: Id, more: Load) -> bool {
-        let excess = self.dead_letters_of(id).map_or(Load::default(), |(used, holder)| {
+    /// Here the headers of the new messages count against a length limit too.
+    pub(in crate::rules) fn is_too_long(&self, id: Id, more: Load) -> bool {
+        self.refuses(id, more.messages, more.bytes.saturating_sub(more.messages * limits::MESSAGE_OVERHEAD_BYTES))
+    }
+
+    /// Whether a destination is a queue that the cluster's quota lets take `more`, although a limit of its own may not.
+    pub(in crate::rules) fn keeps(&self, id: Id, more: Load) -> bool {
+        let Load { messages, bytes } = self.limit(id);
+        let limit =
+            Load { messages: messages.max(self.quotas.inbox_messages), bytes: bytes.max(self.quotas.inbox_bytes) };
+        self.destinations[&id].role == Role::Queue && (self.used(id) + more).fits(limit)
+    }
+
+    /// The dead letters of a queue that exceed the limits of the queue that holds them.
+    pub(in crate::rules) fn excess_dead_letters(&self, id: Id) -> Load {
+        self.dead_letters_of(id).map_or(Load::default(), |(used, holder)| {
             let limit = self.limit(holder.id);
             Load {
                 messages: used.messages.saturating_sub(limit.messages),
                 bytes: used.bytes.saturating_sub(limit.bytes),
             }
-        });
-        self.is_full_itself(id, more + excess)
+        })
+    }
+
+    /// The dead letters beyond the limits of their own queue count too.
+    pub(in crate::rules) fn is_at_quota(&self, id: Id, more: Load) -> bool {
+        self.is_full_itself(id, more + self.excess_dead_letters(id))
     }
 
     pub(in crate::rules) fn is_full_itself(&self, id: Id, more: Load) -> bool {

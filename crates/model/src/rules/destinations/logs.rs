@@ -1,7 +1,5 @@
 //! How destinations are created and deleted, and how messages enter and leave them.
 
-use std::sync::Arc;
-
 use restante_proto::request::operation::Outcome;
 use restante_proto::request::query::Counters;
 use restante_proto::routing::BindingTarget;
@@ -10,7 +8,7 @@ use restante_proto::{Id, Name, Offset};
 
 use crate::rules::jobs::dependencies::WHOLE_QUEUE;
 use crate::state::{Cancellation, Owner, Rest};
-use crate::{Arrival, Destination, Event, Message, Model, Removal, Role, Slot, Stored, Work};
+use crate::{Arrival, Destination, Event, Model, Removal, Role, Slot, Stored, Work};
 
 impl Removal {
     pub(in crate::rules) fn count_in(self, counters: &mut Counters) {
@@ -59,6 +57,8 @@ impl Destination {
             queue,
             topic,
             bridge: None,
+            missed: 0,
+            next_held: 0,
         }
     }
 }
@@ -86,6 +86,7 @@ impl Model {
         self.destinations.take(&id);
         self.discard_parked(id);
         self.discard_all_cancelled(id);
+        self.discard_held(id);
         if deleted.role == Role::Queue {
             self.orphan_bindings_to(
                 deleted.namespace,
@@ -188,12 +189,6 @@ impl Model {
         offset
     }
 
-    pub(in crate::rules) fn skip(&mut self, id: Id, message: &Arc<Message>) {
-        self.count(id, |counters| counters.received += 1);
-        self.count(id, |counters| counters.skipped += 1);
-        self.emit(Event::Skipped { place: self.place(id), message: message.clone() });
-    }
-
     /// Removes a pending message. Call [`Self::issue_receipts`] afterwards.
     pub(in crate::rules) fn remove(&mut self, id: Id, offset: Offset, cause: Removal) -> Stored {
         self.count(id, |counters| cause.count_in(counters));
@@ -203,6 +198,8 @@ impl Model {
             stored.key.as_ref().and_then(|_| destination.messages.iter().find(|(_, it)| it.key == stored.key));
         let role = destination.role;
         let unblocked = first_of_key.map(|(next, _)| *next).filter(|next| *next > offset);
+        self.check_ending(id, &stored, cause);
+        self.keep_gap(id, &stored, cause);
         if role == Role::Queue && cause != Removal::Deleted {
             if stored.slot == Slot::Held {
                 self.pass_slot(id, stored.group);
@@ -243,8 +240,11 @@ impl Model {
 
     /// Removes all messages that are not leased or scheduled, and the cancelled jobs that a queue keeps.
     pub(in crate::rules) fn purge(&mut self, id: Id) -> Outcome {
+        let log = self.log_of(id);
+        self.held_copies.rewrite(|(of, _), held| held.is_purged |= *of == log);
+        let held = self.held_for(id).count();
         let of = &mut self.destinations[&id];
-        let messages = of.messages.values().filter(|stored| !stored.is_leased()).count() as u64;
+        let messages = (of.messages.values().filter(|stored| !stored.is_leased()).count() + held) as u64;
         of.purge = Some(Offset(0)..=of.end);
         of.queue.cancelled_purged_up_to = of.queue.last_cancelled;
         self.enforce_limits(id);

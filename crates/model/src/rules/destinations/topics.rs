@@ -101,13 +101,14 @@ impl Model {
         Ok(self.resolve(namespace, address)?.id)
     }
 
-    /// Subscribing to a topic by name creates it. A user who repeats a subscription becomes one more of its owners.
+    /// Subscribing to a topic by name creates it. A user who repeats a subscription becomes one more of its owners. A request in the
+    /// form of 0.4 is `is_previous`: its policy applies, but may be only the default.
     pub(in crate::rules) fn subscribe(
         &mut self,
         call: &Applied,
         subscriber: &Address,
         filter: Name,
-        when_full: WhenFull,
+        (when_full, is_previous): (Option<WhenFull>, bool),
     ) -> Result<(), ErrorCode> {
         let id = self.subscriber(call.namespace(), subscriber)?;
         NameKind::Filter.check(&filter).map_err(malformed)?;
@@ -123,7 +124,12 @@ impl Model {
         let (by, co_owners) = first.map_or((call.owner(), Vec::new()), |it| {
             (it.by.clone(), self.add_co_owner(&it.by, &it.co_owners, &call.actor))
         });
-        let subscribed = Subscribed { when_full, by, co_owners, is_of_session: false, is_at_most_once: false };
+        let default = if matches!(subscriber, Address::Queue(_)) { WhenFull::Reject } else { WhenFull::Skip };
+        let is_stated = when_full.is_some() && !is_previous;
+        let when_full = when_full.or(first.map(|it| it.when_full)).unwrap_or(default);
+        let is_stated = is_stated || first.is_some_and(|it| it.is_stated && it.when_full == when_full);
+        let subscribed =
+            Subscribed { when_full, by, co_owners, is_of_session: false, is_at_most_once: false, is_stated };
         self.destinations[&id].subscriptions.put(key, subscribed);
         Ok(())
     }

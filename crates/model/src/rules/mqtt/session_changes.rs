@@ -4,6 +4,7 @@ use restante_proto::messaging::session::{
     Copied, Copies, Replay, SessionChange, SessionSubscription, Source, Superseded,
 };
 use restante_proto::messaging::sharing::WhenFull;
+use restante_proto::queue::History;
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::security::permission::{Action, Kind};
 use restante_proto::{ConsumerId, ErrorCode, Id, Name, NamespaceId, Offset, ProducerId, RegistrationId, Tag, limits};
@@ -176,6 +177,7 @@ impl Model {
                 by: by.clone(),
                 co_owners: Vec::new(),
                 is_of_session: true,
+                is_stated: false,
                 is_at_most_once: feeding.iter().all(|it| it.is_at_most_once)
                     && of_group.is_none_or(|it| it.is_at_most_once),
             };
@@ -255,6 +257,7 @@ impl Model {
             let copy = Stored {
                 is_moved: leased.expires().is_none(),
                 is_claimed: true,
+                history: History { missed: leased.history.missed, ..History::default() },
                 ..Stored::new(leased.message.clone())
             };
             self.append(id, copy, Arrival::Claimed);

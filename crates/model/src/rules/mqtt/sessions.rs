@@ -102,7 +102,8 @@ impl Model {
             owns_registration: client.is_none(),
             ..ModelSession::default()
         });
-        let mut session = ModelSession { producer, is_connected: true, expiry_ms, due: None, will, ..earlier };
+        let mut session =
+            ModelSession { producer, is_connected: true, expiry_ms, due: None, away_since: None, will, ..earlier };
         // The first user to resume a session that has none adopts it with its subscriptions.
         if session.owner.user.is_none() && call.actor.subject.is_some() {
             session.owner = call.owner();
@@ -150,10 +151,12 @@ impl Model {
     /// Closes the producer, starts the expiry, and schedules the will for the end of its delay or of the session.
     pub(in crate::rules) fn disconnect_session(&mut self, id: RegistrationId) {
         self.unwatch_will(id);
+        let away_since = (!self.is_before_0_5()).then_some(self.now.elapsed);
         let session = &mut self.sessions[&id];
         if std::mem::take(&mut session.is_connected) {
             let ModelSession { producer, expiry_ms, .. } = *session;
             session.due = expiry_ms.map(|millis| later(self.now.elapsed, millis));
+            session.away_since = away_since.filter(|_| expiry_ms.is_none());
             self.report_session(id, SessionEvent::Disconnected);
             self.close_producer(producer);
             self.schedule_will(id, expiry_ms.unwrap_or(u64::MAX));
@@ -230,5 +233,6 @@ impl Model {
                 self.end_session(id, SessionEvent::Expired);
             }
         }
+        self.evict_session();
     }
 }

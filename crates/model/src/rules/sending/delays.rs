@@ -15,7 +15,7 @@ use crate::needs::to_send;
 use crate::rules::destinations::capacity::Load;
 use crate::rules::sending::sends::Route;
 use crate::state::{Cancellation, Deadline, Message, Owner, Rest, Stored, ensure, later};
-use crate::{Arrival, Delayed, Event, Model, Position, Removal, Work};
+use crate::{Arrival, Delayed, Event, HeldRoute, Model, Position, Removal, Work};
 
 /// The due time of a message whose sender lacks the permission for it, or that waits for other jobs without a timer.
 pub(in crate::rules) const NEVER: Deadline = Deadline::Utc(Timestamp(u64::MAX));
@@ -231,14 +231,16 @@ impl Model {
         } else {
             self.mark_publish(namespace, &stored.message, None, last_value.is_some());
         }
-        route.recipients.iter().for_each(|id| self.free_capacity(*id, Load::of(&stored.message)));
+        route.entered().for_each(|id| self.free_capacity(*id, Load::of(&stored.message)));
         if route.is_unroutable() && !has_last_value {
             self.count_unroutable(namespace);
         }
-        self.distribute(&stored, &route, cause);
+        let origin =
+            exchange.map(|id| HeldRoute::Exchange(self.exchanges[&id].name.clone(), owner.clone().unwrap_or_default()));
+        self.distribute(&stored, (&route, origin.unwrap_or_default()), cause);
         self.change_last_value(owner.unwrap_or_default(), &stored.message, last_value);
         self.issue_receipts();
-        route.recipients.into_iter().collect()
+        route.entered().copied().collect()
     }
 
     /// The route of a due publish. It is too late to reject that, so a subscriber that would reject it exceeds its own

@@ -42,6 +42,7 @@ impl Model {
         if self.tracked.contains_key(&id)
             && !self.scheduled.values().any(|delayed| is_copy(&delayed.stored))
             && !self.remains.values().any(is_copy)
+            && !self.held_copies.values().any(|held| is_copy(&held.stored))
             && !self.pending().any(|(destination, _, stored)| destination.role != Role::Topic && is_copy(stored))
         {
             self.entry.due_receipts.extend(self.tracked.take(&id));

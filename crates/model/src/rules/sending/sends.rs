@@ -8,9 +8,7 @@ use bytes::Bytes;
 use restante_proto::job::headers::{CONTROL_HEADERS, IDEMPOTENCY_IGNORE, shares_idempotency_key};
 use restante_proto::limits::usage::LimitScope;
 use restante_proto::messaging::session::is_hidden;
-use restante_proto::messaging::sharing::{
-    AckAndSend, Address, Delivered, LastValue, SendOptions, Target, Unreached, WhenFull,
-};
+use restante_proto::messaging::sharing::{AckAndSend, Address, Delivered, LastValue, SendOptions, Target, Unreached};
 use restante_proto::messaging::topic::is_topic;
 use restante_proto::queue::LeaseStatus;
 use restante_proto::request::command::{TRACE_HEADERS, decode_content};
@@ -29,8 +27,8 @@ use crate::rules::destinations::capacity::Load;
 use crate::rules::sending::producers::Numbering;
 use crate::state::{ensure, later, valid_name};
 use crate::{
-    Applied, Arrival, Deadline, Delayed, Destination, Event, IdempotencyKey, JobOrigin, Message, Model, Owner,
-    Producer, Removal, Role, SendRecord, Stored, covers,
+    Applied, Arrival, Deadline, Delayed, Destination, Event, Handling, HeldRoute, IdempotencyKey, JobOrigin, Message,
+    Model, Owner, Producer, Removal, Role, SendRecord, Stored, covers,
 };
 
 /// A message that is being sent.
@@ -44,6 +42,8 @@ pub(in crate::rules) struct Outgoing<'a> {
     pub due: Option<Deadline>,
     /// See [`Delayed::is_waiting`].
     pub is_waiting: bool,
+    /// Whether it is a send of its own to a queue or an exchange, like those of AMQP.
+    pub is_of_amqp: bool,
     pub stored: Stored,
 }
 
@@ -79,6 +79,10 @@ pub(crate) struct Route {
     pub overfull: BTreeSet<Id>,
     /// The skipped ones whose routes are suspended.
     pub suspended: BTreeSet<Id>,
+    /// The recipients whose copies are held.
+    pub held: BTreeSet<Id>,
+    /// Whether the recipients were found by their subscriptions or bindings, or are all clients.
+    pub is_routed: bool,
 }
 
 impl Route {
@@ -89,7 +93,13 @@ impl Route {
     pub fn skip(&mut self, id: Id) {
         self.recipients.remove(&id);
         self.dead_lettering.remove(&id);
+        self.excused += usize::from(self.held.remove(&id));
         self.skipped.push(id);
+    }
+
+    /// The recipients whose copies are not held.
+    pub fn entered(&self) -> impl Iterator<Item = &Id> {
+        self.recipients.difference(&self.held)
     }
 }
 
@@ -330,6 +340,9 @@ impl Model {
         others.extend(key_holders.into_iter().map(|id| (owner(id), limits::IDEMPOTENCY_KEY_COST_BYTES)));
         if let [(it, route)] = routed {
             let message = &it.stored.message;
+            let overdraft = self.overdraft(message.producer).filter(|_| it.is_of_amqp);
+            let total = copies + others.iter().map(|(_, bytes)| bytes).sum::<u64>();
+            budget.overdraft = overdraft.map(|it| if total <= it.bytes { limits::ACK_CREDIT_BYTES_MAX } else { 0 });
             if freed > 0
                 && it.options.last_value == Some(LastValue::Clear)
                 && message.content.len() <= limits::RESERVED_CLEAR_BYTES
@@ -342,12 +355,8 @@ impl Model {
                 }
                 return Ok(());
             }
-            freed += route
-                .recipients
-                .iter()
-                .chain(&route.logs)
-                .map(|id| self.evicted_bytes(*id, Load::of(message)))
-                .sum::<u64>();
+            freed +=
+                route.entered().chain(&route.logs).map(|id| self.evicted_bytes(*id, Load::of(message))).sum::<u64>();
         }
         if copies + others.iter().map(|(_, bytes)| bytes).sum::<u64>() <= freed {
             return Ok(());
@@ -387,7 +396,8 @@ impl Model {
         }
         let due = Some(due).filter(|due| !due.is_due(self.now));
         let stored = Stored::with_key(message);
-        Outgoing { namespace: owner.namespace, owner, sender, to, options, due, is_waiting: false, stored }
+        let is_of_amqp = matches!(to, Target::Queue(_) | Target::Exchange(_));
+        Outgoing { namespace: owner.namespace, owner, sender, to, options, due, is_waiting: false, is_of_amqp, stored }
     }
 
     /// Decides where a message goes. The `earlier` results of its ack-and-send take capacity too, but one can
@@ -404,7 +414,7 @@ impl Model {
 
         ensure(!options.receipt || self.has_capacity(outgoing.sender, Load::receipts(1)), NoCapacityForReceipt)?;
         let load = |id: Id| {
-            let earlier = earlier.iter().filter(|(_, route)| route.recipients.contains(&id));
+            let earlier = earlier.iter().filter(|(_, route)| route.entered().any(|it| *it == id));
             let load = earlier.fold(outgoing.load(id), |sum, (result, _)| sum + result.load(id));
             Some(load).filter(|load| !acked.is_some_and(|(of, freed)| of == id && load.fits(freed)))
         };
@@ -454,7 +464,7 @@ impl Model {
         self.route_to(
             namespace,
             message,
-            &Matched { crossing: Some(WhenFull::Reject), ..bound.unwrap_or_default() },
+            &Matched { crossing: Some(Handling::Wait), is_from_topic: true, ..bound.unwrap_or_default() },
             load,
         )
     }
@@ -471,7 +481,7 @@ impl Model {
         let retains = |log: &&Destination| message.topic.as_ref().is_some_and(|topic| covers(&log.name, topic));
         let mut logs = Vec::from_iter(self.all(namespace, Role::Topic).filter(retains));
         logs.sort_by_key(|log| (is_topic(&log.name), Reverse(log.id)));
-        let mut route = Route { logs: logs.iter().map(|log| log.id).collect(), ..Route::default() };
+        let mut route = Route { logs: logs.iter().map(|log| log.id).collect(), is_routed: true, ..Route::default() };
         route.overfull.extend(route.logs.iter().filter(|id| self.is_topic_full(**id, Load::of(message))));
         for target @ &Destination { id, .. } in self.destinations.values().filter(|it| it.namespace == namespace) {
             let subscriptions = matched.crossing.map(|_| self.policies(target, message)).unwrap_or_default();
@@ -480,8 +490,9 @@ impl Model {
             let subscribed = subscriptions.iter().flatten().min().zip(matched.crossing);
             let subscribed =
                 subscribed.map(|(&(is_limited, own), path)| (is_limited, own.max(path), RouteKind::Subscription));
-            let bound = binding.copied().flatten().map(|when_full| (false, when_full, RouteKind::Binding));
-            let Some((is_limited, when_full, kind)) = subscribed.into_iter().chain(bound).min() else {
+            let bound =
+                binding.copied().flatten().map(|handling| (handling == Handling::Hold, handling, RouteKind::Binding));
+            let Some((is_limited, mut handling, kind)) = subscribed.into_iter().chain(bound).min() else {
                 if binding.is_some() || !subscriptions.is_empty() {
                     route.skipped.push(id);
                     route.suspended.insert(id);
@@ -489,15 +500,29 @@ impl Model {
                 }
                 continue;
             };
+            let is_of_topic = matched.is_from_topic && !self.is_before_0_5();
+            // A publisher at QoS 0 never sends again, so it is not rejected for a queue.
+            if is_of_topic && message.is_at_most_once() && target.role == Role::Queue {
+                handling = handling.max(Handling::Keep);
+            }
+            let is_at_quota = load(id)
+                .is_some_and(|it| self.is_at_quota(id, it) && !(handling == Handling::Keep && self.keeps(id, it)));
             let admission = match kind {
-                RouteKind::Subscription if is_limited && !self.fits_offline(target, message.cost()) => Admission::Full,
-                RouteKind::Subscription if load(id).is_some_and(|it| self.is_full(id, it)) => Admission::Full,
+                _ if is_limited && !self.fits_offline(target, message.cost()) => Admission::Full,
+                _ if handling == Handling::Hold => Admission::Accept,
+                RouteKind::Subscription if is_at_quota || load(id).is_some_and(|it| self.is_too_long(id, it)) => {
+                    Admission::Full
+                }
                 RouteKind::Subscription => Admission::Accept,
-                _ => self.admission(id, payload_bytes(message), load(id).is_some_and(|it| self.is_at_quota(id, it))),
+                _ => match self.admission(id, payload_bytes(message), is_at_quota) {
+                    Admission::Refuse if is_of_topic => Admission::Full,
+                    admission => admission,
+                },
             };
             route.has_matched = true;
-            route.rejecting.extend((when_full == WhenFull::Reject).then_some(id));
-            if admission == Admission::Refuse || (admission, when_full) == (Admission::Full, WhenFull::Skip) {
+            route.rejecting.extend((handling == Handling::Wait).then_some(id));
+            route.held.extend((handling == Handling::Hold && admission == Admission::Accept).then_some(id));
+            if admission == Admission::Refuse || (admission == Admission::Full && handling != Handling::Wait) {
                 route.skipped.push(id);
                 route.excused += usize::from(is_limited);
             } else {
@@ -528,8 +553,10 @@ impl Model {
                 }
                 match self.policy(it, subscriber, topic) {
                     None if session.is_some() => {}
-                    Some(_) if it.is_of_session && is_offline && !self.quotas.offline_qos0 => {}
-                    Some(_) if it.is_of_session && !is_offline && is_clean => _ = audience.insert(subscriber.id),
+                    Some(own) if it.is_of_session && (is_offline || own == Handling::Hold) => {
+                        (!self.quotas.offline_qos0).then_some(())?
+                    }
+                    Some(_) if it.is_of_session && is_clean => _ = audience.insert(subscriber.id),
                     _ => return None,
                 }
             }
@@ -539,10 +566,10 @@ impl Model {
 
     /// For each subscription that wants `message`, whether the quotas of offline sessions apply and its policy, or `None` if
     /// it is suspended. The subscriptions of a session match only what their user may read.
-    fn policies(&self, subscriber: &Destination, message: &Message) -> Vec<Option<(bool, WhenFull)>> {
+    fn policies(&self, subscriber: &Destination, message: &Message) -> Vec<Option<(bool, Handling)>> {
         let Some(topic) = &message.topic else {
             let is_client = subscriber.role == Role::Client && subscriber.bridge.is_none();
-            return Vec::from_iter(is_client.then(|| Some((self.is_offline(subscriber), WhenFull::Skip))));
+            return Vec::from_iter(is_client.then(|| Some((self.is_offline(subscriber), Handling::Skip))));
         };
         let matching = subscriber
             .subscriptions
@@ -550,8 +577,8 @@ impl Model {
             .filter(|((filter, _), it)| covers(filter, topic) && !(it.is_of_session && is_hidden(topic, filter)));
         let policies = matching.filter_map(|(_, it)| match self.policy(it, subscriber, topic) {
             None if self.sessions.contains_key(&subscriber.id) => None,
-            Some(when_full) if it.is_of_session => self.session_policy(subscriber, it, when_full, message).map(Some),
-            policy => Some(policy.map(|when_full| (false, when_full))),
+            Some(handling) if it.is_of_session => self.session_policy(subscriber, it, handling, message).map(Some),
+            policy => Some(policy.map(|handling| (handling == Handling::Hold, handling))),
         });
         policies.collect()
     }
@@ -577,7 +604,7 @@ impl Model {
         let &Outgoing { namespace, sender, options, is_waiting, .. } = outgoing;
         let mut stored = outgoing.stored.clone();
         Arc::make_mut(&mut stored.message).origin = self.job_origin(&outgoing.owner, route);
-        route.recipients.iter().for_each(|id| self.free_capacity(*id, outgoing.load(*id)));
+        route.entered().for_each(|id| self.free_capacity(*id, outgoing.load(*id)));
         if options.receipt {
             self.track(sender, &stored.message);
         }
@@ -614,7 +641,11 @@ impl Model {
         if is_routed && route.is_unroutable() && options.last_value.is_none() {
             self.count_unroutable(namespace);
         }
-        let offset = self.distribute(&stored, route, Arrival::Sent);
+        let origin = match outgoing.to {
+            Target::Exchange(name) if !name.is_empty() => HeldRoute::Exchange(valid_name(name), outgoing.owner.clone()),
+            _ => HeldRoute::Topic,
+        };
+        let offset = self.distribute(&stored, (route, origin), Arrival::Sent);
         self.change_last_value(outgoing.owner.clone(), &stored.message, options.last_value);
         let inboxes = route.recipients.len() as u32;
         let full = route.skipped.len() as u32;
@@ -626,11 +657,24 @@ impl Model {
     }
 
     /// Appends a message along its route. Returns its offset in the last log, or else in the last recipient.
-    pub(super) fn distribute(&mut self, stored: &Stored, route: &Route, cause: Arrival) -> Offset {
+    pub(super) fn distribute(
+        &mut self,
+        stored: &Stored,
+        (route, origin): (&Route, HeldRoute),
+        cause: Arrival,
+    ) -> Offset {
         route.skipped.iter().for_each(|id| self.skip(*id, &stored.message));
         let mut offset = Offset(0);
         for id in route.recipients.iter().chain(&route.logs) {
-            offset = self.append(*id, stored.clone(), cause);
+            if route.held.contains(id) {
+                self.hold(*id, stored.clone(), origin.clone());
+            } else if !route.is_routed {
+                offset = self.append(*id, stored.clone(), cause);
+            } else if self.is_releasing(*id) && !route.dead_lettering.contains(id) {
+                self.hold(*id, stored.clone(), HeldRoute::Released);
+            } else {
+                offset = self.append_routed(*id, stored.clone(), cause);
+            }
         }
         route.dead_lettering.iter().for_each(|id| self.refuse_last(*id));
         self.complete_receipt(stored.message.id);
@@ -661,6 +705,7 @@ impl Model {
             let message = self.compose(Id(id), numbering, contents.split_to(result.content_bytes as usize));
             let outgoing =
                 self.address(self.sender_of(numbering.producer), message, result.to.target(), result.options);
+            let outgoing = Outgoing { is_of_amqp: false, ..outgoing };
             let route = self.route(&outgoing, &results, acked)?;
             results.push((outgoing, route));
         }
