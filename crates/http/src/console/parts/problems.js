@@ -13,6 +13,8 @@ const INTERVAL_MS = 3000;
 const MUTE_MS = 8 * 3_600_000;
 /** The codes of the problems that the errors of a queue's jobs explain. */
 const FAILURE_CODES = ["dead_letters", "dead_letters_high", "jobs_failing"];
+/** The problems that are muted together with another, under its code. */
+const MUTED_AS = { subscriber_filling: "queue_full", when_full_unstated: "messages_skipped" };
 
 export const SEVERITY_TONES = { critical: "bad", warning: "warning", info: "info" };
 
@@ -35,7 +37,8 @@ function queueHref(problem, ...segments) {
   return identity().administers_cluster && `./?namespace=${encodeURIComponent(problem.namespace)}${href("queues", ...segments)}`;
 }
 
-const mutesUrl = ({ queue, code }, duration_ms) => withQuery(path`queues/${queue}/mutes`, { problem: code, duration_ms });
+const mutesUrl = ({ queue, code }, duration_ms) =>
+  withQuery(path`queues/${queue}/mutes`, { problem: MUTED_AS[code] ?? code, duration_ms });
 
 function mute(problem) {
   const what = `“${label(problem.code)}” in ${problem.queue}`;
