@@ -1478,6 +1478,12 @@ export interface components {
              *     suspect only with other suspects, and a worker should run nothing else beside them.
              */
             suspect: boolean;
+            /**
+             * Format: int64
+             * @description Number of publishes that its inbox or queue has missed just before or after it, if any. Each is counted in one message, which
+             *     repeats the number if it is redelivered.
+             */
+            missed?: number | null;
             dead_letter?: components["schemas"]["DeadLetter"] | null;
             /** @description Where and why it was dead-lettered to an exchange, most recent first. */
             deaths?: components["schemas"]["Death"][] | null;
@@ -3963,12 +3969,12 @@ export interface components {
             storage_bytes?: number | null;
             /**
              * Format: int64
-             * @description Maximum size in bytes up to which publishes are stored for one MQTT session that is offline.
+             * @description Maximum size in bytes up to which publishes are stored for one MQTT session that is offline. Null removes the limit.
              */
             offline_session_bytes?: number | null;
             /**
              * Format: int64
-             * @description The same for all offline sessions together.
+             * @description Maximum size in bytes for all offline sessions together, with the messages that are held for suspended routes.
              */
             offline_bytes?: number | null;
             offline_when_full?: components["schemas"]["WhenFull"] | null;
@@ -4021,12 +4027,12 @@ export interface components {
             /**
              * Format: int64
              * @description Maximum size in bytes up to which publishes are stored for one MQTT session that is offline. A shared subscription
-             *     whose members are all offline counts as one session.
+             *     whose members are all offline counts as one session. No limit is `u64::MAX`, which is null in JSON.
              */
-            offline_session_bytes: number;
+            offline_session_bytes?: number | null;
             /**
              * Format: int64
-             * @description The same for all offline sessions together. Each gets a share of it.
+             * @description The same for all offline sessions together, with the messages that are held for suspended routes. Each gets a share of it.
              */
             offline_bytes: number;
             /** @description What a publish at QoS 1 or 2 does if an offline session has reached one of its limits. */
@@ -4878,6 +4884,12 @@ export interface components {
             counters: components["schemas"]["MessageCounters"];
             /**
              * Format: int64
+             * @description Messages that are held undelivered, because the owners of their route are disabled or their logins have expired. They count
+             *     as received when they are released.
+             */
+            suspended: number;
+            /**
+             * Format: int64
              * @description The rate at which messages came in.
              */
             received_per_minute: number;
@@ -5029,9 +5041,17 @@ export interface components {
             subscriber: components["schemas"]["Destination"];
             /** @description A topic, or a filter with wildcards. */
             filter: string;
-            /** @description What a publish does if the subscriber is full. */
+            /**
+             * @description What a publish does if the subscriber is full. The default of a queue is shown as `skip` while none of its owners may manage the
+             *     filter.
+             */
             when_full: components["schemas"]["WhenFull"];
-            /** @description Whether publishes skip it, because none of its owners may subscribe to the filter. */
+            /** @description Whether a request has stated `when_full`. Otherwise a queue that skips keeps messages beyond its own limits, up to the cluster's. */
+            is_stated: boolean;
+            /**
+             * @description Whether it delivers nothing, because none of its owners may subscribe to the filter now. The messages are held if an owner is
+             *     only disabled or has an expired login. Otherwise they are skipped.
+             */
             suspended: boolean;
             /** @description The users who have made or repeated it. */
             owners: components["schemas"]["ObjectOwner"][];
