@@ -23,7 +23,8 @@ impl Draw<'_> {
         let name = |owner: &Owner| Some(owner.user.as_ref()?.name.clone());
         let Some(user) = self.dice.choose(subscribed.chain(bound).filter_map(name)).filter(|_| !self.dice.one_in(6))
         else {
-            let (subscriber, filter) = (self.address(), self.dice.name(&[">", "a"]));
+            let subscriber = self.address();
+            let filter = self.dice.name(&[">", "a"]);
             return self.operate(Operation::SetSubscription { subscriber, filter, when_full: None });
         };
         let is_disabled = model.user(namespace, &user).is_some_and(|it| it.disabled);

@@ -48,7 +48,8 @@ impl Model {
             events().filter_map(|event| if let Event::Skipped { place, .. } = event { Some(place.id) } else { None });
         let is_balanced = |id: Id| {
             let Some(after) = self.destinations.get(&id).filter(|it| it.bridge.is_none()) else { return true };
-            let (mut added, mut delivered) = (0, 0);
+            let mut added = 0;
+            let mut delivered = 0;
             for event in events().filter(|event| event.place().is_some_and(|place| place.id == id)) {
                 match event {
                     Event::Skipped { .. } => added += 1,

@@ -103,7 +103,8 @@ impl Log {
     /// Returns the state machine's effects of a publish that the model cannot follow, because it does not count the cost of matching.
     pub fn publish_without_model(mut self, producer: ProducerId, exchange: &str, key: &str) -> Vec<String> {
         let confirmed = self.model.producers[&producer].last;
-        let (sequence, to) = (Sequence(confirmed.0 + 1), Target::Exchange(exchange));
+        let sequence = Sequence(confirmed.0 + 1);
+        let to = Target::Exchange(exchange);
         let send = Command::SendWithOptions { producer, sequence, confirmed, to, options: SendOptions::default() };
         let content = encode_content(&vec![(headers::ROUTING_KEY.to_owned(), key.to_owned())], b"");
         let entry = encode_entry_with(self.model.now, false, &[self.batch(&send, &content)]);

@@ -28,7 +28,9 @@ fn membership() -> Membership {
         let address = format!("127.0.0.1:{port}");
         Member { name, address, settings }
     };
-    let initial_member = |name, port| member(name, port, Some(Default::default()));
+    let quotas = restante_proto::Quotas { offline_session_bytes: 64 << 20, ..Default::default() };
+    let settings = restante_proto::wire::peer::InitialSettings { quotas, ..Default::default() };
+    let initial_member = |name, port| member(name, port, Some(settings));
     let nodes = BTreeMap::from([
         (1, initial_member("a", 8080)),
         (2, initial_member("b", 8081)),

@@ -1,5 +1,6 @@
 //! The objects of MQTT: sessions, wills and last values.
 
+mod eviction;
 pub(crate) mod last_values;
 mod offline;
 mod relay;

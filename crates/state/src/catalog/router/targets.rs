@@ -103,7 +103,8 @@ impl Target {
         let Self { key, kind, policy, waits_at_length } = self;
         let Some(Policy { is_offline, handling }) = policy else { return Verdict::Suspended };
         let exceeds_quota = is_offline && !catalog.fits_offline(key, counted_bytes(1, load.bytes), 0);
-        let (slots, bytes) = (load.extra.0, load.bytes + load.extra.1);
+        let slots = load.extra.0;
+        let bytes = load.bytes + load.extra.1;
         let is_at_quota = || {
             !load.replaces
                 && catalog.is_at_quota(key, bytes, slots)
