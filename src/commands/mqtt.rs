@@ -139,11 +139,13 @@ impl Command {
                 let cannot = format!("cannot end the session of {id}");
                 let effect = async {
                     let sessions = client.mqtt_sessions().await.context(&cannot)?;
+                    // The list of sessions leaves out held copies.
+                    let held = client.inbox_info(id).await.map_or(0, |inbox| inbox.stats.suspended);
                     Ok(sessions.iter().find(|session| session.client == *id).map(|it| {
                         format!(
                             "drop {} and {}",
                             counted(it.subscriptions, "subscription"),
-                            counted(it.messages, "message")
+                            counted(it.messages + held, "message")
                         )
                     }))
                 };

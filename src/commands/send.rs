@@ -527,7 +527,15 @@ impl Sender<'_> {
             0 => String::new(),
             count => format!("; {} not stored again", counted(count, "duplicate")),
         };
-        format!("sent {}, {}{outcome}{duplicates}\n", grouped(counters.outcomes.sent()), counters.outcomes.counts())
+        let skipped = match counters.skipped {
+            0 => String::new(),
+            count => format!("; {} skipped a full or suspended subscriber", counted(count, "message")),
+        };
+        format!(
+            "sent {}, {}{outcome}{skipped}{duplicates}\n",
+            grouped(counters.outcomes.sent()),
+            counters.outcomes.counts()
+        )
     }
 
     async fn send_lines(&self, producer: &Producer, input: impl AsyncBufRead + Unpin) -> Result<(), Failure> {
@@ -621,6 +629,7 @@ impl Sender<'_> {
                 counters.outcomes.accept(line);
                 let offset = ack.offset.0;
                 counters.max_inboxes = counters.max_inboxes.max(ack.inboxes);
+                counters.skipped += u64::from(ack.skipped_full > 0);
                 counters.duplicates += u64::from(ack.duplicate);
                 counters.delayed |= ack.scheduled.is_some();
                 counters.waiting |= ack.waiting;
@@ -764,6 +773,8 @@ struct LineCounters {
     offsets: Option<(u64, u64)>,
     /// Number of accepted lines whose idempotency key was known.
     duplicates: u64,
+    /// Number of accepted lines that a subscriber has missed.
+    skipped: u64,
     /// Whether the messages were accepted for delayed delivery.
     delayed: bool,
     /// Whether the messages wait for other jobs.

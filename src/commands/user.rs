@@ -1,11 +1,14 @@
 //! `restante user`: manages the users of a namespace.
 
+use std::collections::BTreeSet;
+
 use clap::{Args, Subcommand};
 use restante_broker::generate_password;
-use restante_client::{AlsoDeleted, Client, Credentials, Error, ErrorCode, ObjectOwner, Ownership, UserInfo};
+use restante_client::{Address, AlsoDeleted, Client, Credentials, Error, ErrorCode, ObjectOwner, Ownership, UserInfo};
 use restante_http::json;
 use restante_proto::limits::usage::Resource;
-use restante_proto::security::ownership::ShownObject;
+use restante_proto::routing::{Binding, BindingTarget};
+use restante_proto::security::ownership::{SharedObject, ShownObject};
 use restante_proto::{Name, limits};
 use serde_json::json;
 
@@ -288,7 +291,8 @@ impl User {
                     let stops = (!stopped.is_empty())
                         .then(|| format!("stop these, unless you pass --hand-over-to USER:{}", bullets(&stopped)));
                     let effects = Vec::from_iter([revoked, cancelled, ended, stops].into_iter().flatten());
-                    Ok((!effects.is_empty()).then(|| effects.join(", and ") + &remark))
+                    let copies = held_copies_remark(client, &stopped).await;
+                    Ok((!effects.is_empty()).then(|| effects.join(", and ") + &copies + &remark))
                 };
                 let ended = ends_with_user(&held, true);
                 confirm.ask(format!("deleting user {name}"), effect).await?;
@@ -336,6 +340,33 @@ async fn end_other_logins(
 ) -> Result<(), Failure> {
     let ended = tokens.end_other_logins(client, connection, name).await;
     ended.context(format_args!("changed the password of {name}, but cannot end its other logins"))
+}
+
+/// Warns that the copies which are held for the routes among `stopped` are lost. It counts them in the first few targets.
+async fn held_copies_remark(client: &Client, stopped: &[Ownership]) -> String {
+    const TARGETS_MAX: usize = 16;
+    if !stopped.iter().any(|it| matches!(it.object, SharedObject::Subscription { .. } | SharedObject::Binding(_))) {
+        return String::new();
+    }
+    let targets = BTreeSet::from_iter(stopped.iter().filter_map(|it| match &it.object {
+        SharedObject::Subscription { subscriber, .. } => Some(subscriber.clone()),
+        SharedObject::Binding(Binding { target: BindingTarget::Queue(name), .. }) => Some(Address::Queue(name.clone())),
+        _ => None,
+    }));
+    let mut held = 0;
+    for target in targets.iter().take(TARGETS_MAX) {
+        held += match target {
+            Address::Queue(name) => client.queue(name).info().await.map_or(0, |it| it.stats.suspended),
+            Address::Inbox(name) => client.inbox_info(name).await.map_or(0, |it| it.stats.suspended),
+            _ => 0,
+        };
+    }
+    let count = if held > 0 {
+        format!(" Their targets have at least {}.", counted(held, "held message"))
+    } else {
+        String::new()
+    };
+    format!("\nAny copies that are held for these routes end as a gap, and are never delivered.{count}")
 }
 
 /// One indented line for each object.

@@ -15,6 +15,7 @@ use crate::commands::queue::suggest_if_queue;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::output::{Output, counted, print_stderr, printable};
+use crate::common::stats;
 
 /// Explain why the messages of a queue, or one job, wait, and show what helps.
 ///
@@ -100,9 +101,11 @@ impl Why {
                 let found = client.queue(&subject).why().await;
                 let explanation = found.context(format_args!("cannot explain queue {}", printable(&subject)))?;
                 self.output.print(&explanation, |it| log_text(&format!("queue {subject}"), it))?;
-                if let Ok(QueueInfo { dead_letters: count @ 1.., dead_letter_queue, .. }) =
-                    client.queue(&subject).info().await
-                {
+                let info = client.queue(&subject).info().await;
+                if let Some(note) = info.as_ref().ok().and_then(|info| stats::held_note(&info.stats)) {
+                    print_stderr(&note);
+                }
+                if let Ok(QueueInfo { dead_letters: count @ 1.., dead_letter_queue, .. }) = info {
                     print_stderr(&format!("note: {} in queue {dead_letter_queue}", counted(count, "dead letter")));
                 }
                 return Ok(());

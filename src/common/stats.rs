@@ -4,12 +4,22 @@ use std::time::Duration;
 
 use restante_proto::request::query::{QueueLimit, Stats};
 
-use crate::common::output::{grouped, human_duration, human_size};
+use crate::common::output::{counted, grouped, human_duration, human_size};
 
 /// Formats a title and, below it, one line per label and value.
 pub fn describe(title: &str, lines: &[(&str, String)]) -> String {
     let width = lines.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
     lines.iter().fold(format!("{title}\n"), |text, (label, value)| format!("{text}  {label:<width$}  {value}\n"))
+}
+
+/// Tells of the held copies, if there are any. Listings and explanations leave them out, so they would look lost.
+pub fn held_note(stats: &Stats) -> Option<String> {
+    (stats.suspended > 0).then(|| {
+        format!(
+            "note: {} held outside the queue until an owner of the route is enabled or logs in, or the route is handed over",
+            counted(stats.suspended, "message")
+        )
+    })
 }
 
 /// The lines of [`describe`] for a queue or an inbox.

@@ -280,15 +280,19 @@ impl Target {
     async fn force_delete(&self, client: &Client, confirm: Confirm) -> Result<(), Failure> {
         let name = &self.name;
         // The buffer of an inbound bridge is at the remote, and stays there.
-        let buffered =
-            |info: &BridgeInfo| info.source.filter(|_| info.feed.is_some()).map_or(0, |source| source.buffered);
-        let loss = async { Ok(Loss::exactly(buffered(&self.info(client, "delete").await?))) };
+        let buffered = async |info: &BridgeInfo| {
+            let Some(source) = info.source.filter(|_| info.feed.is_some()) else { return 0 };
+            // Held copies wait outside the buffer, and are dropped with it.
+            let inbox = client.inbox_info(&format!("{}{name}", bridge::END_PREFIX)).await;
+            source.buffered + inbox.map_or(0, |inbox| inbox.stats.suspended)
+        };
+        let loss = async { Ok(Loss::exactly(buffered(&self.info(client, "delete").await?).await)) };
         confirm.dropping(format!("deleting bridge {name}"), loss).await?;
         // The buffer may have changed while the question was open.
         let info = self.info(client, "delete").await?;
         let remotes = client.remotes().await.context(self.cannot("delete"))?;
+        let dropped = buffered(&info).await;
         self.of(client).force_delete().await.context(self.cannot("delete"))?;
-        let dropped = buffered(&info);
         let mut lines = vec![format!("deleted bridge {name}, and dropped {}", counted(dropped, "message"))];
         let mut remote_end = None;
         match &info.definition {

@@ -25,7 +25,7 @@ use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::output::{self, Output, counted};
 use crate::common::settings::WhenFullPolicy;
-use crate::common::values;
+use crate::common::{stats, values};
 
 /// Manage work queues, and send to them.
 ///
@@ -448,10 +448,17 @@ impl Target {
                     ));
                     return Ok(());
                 }
-                None if remaining == count && !self.output.json => return output::print("no messages\n"),
-                None => return Ok(()),
+                None => break,
             }
         }
+        if remaining == count && !self.output.json {
+            output::print("no messages\n")?;
+        }
+        // The right to peek may not include the statistics.
+        if let Some(note) = self.of(client).info().await.ok().and_then(|info| stats::held_note(&info.stats)) {
+            output::print_stderr(&note);
+        }
+        Ok(())
     }
 }
 

@@ -390,13 +390,15 @@ pub fn print_subscriptions(subscriptions: &[Subscription], output: Output) -> Re
         }
         let row = |row: &Subscription| {
             // Only for a queue does it matter whether the policy was chosen.
-            let default =
-                if !row.is_stated && matches!(row.subscriber, Address::Queue(_)) { " (not stated)" } else { "" };
+            let is_default = !row.is_stated && matches!(row.subscriber, Address::Queue(_));
+            let default = if is_default { " (not stated)" } else { "" };
+            // A queue skips at its own limits only if that was stated.
+            let policy = if is_default && row.when_full == WhenFull::Skip { "keep" } else { row.when_full.name() };
             let state = if row.suspended { " (suspended: no owner may subscribe)" } else { "" };
             [
                 row.subscriber.to_string(),
                 row.filter.to_string(),
-                format!("{}{default}{state}", row.when_full.name()),
+                format!("{policy}{default}{state}"),
                 ObjectOwner::list(&row.owners),
             ]
         };

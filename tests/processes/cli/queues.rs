@@ -284,6 +284,10 @@ fn subscriptions_feed_queues_and_choose_what_happens_when_full() {
     let peeked = cli(&cluster, "queue peek billing --json");
     assert!(peeked.stderr.contains("warning: missed 1 message just before or after offset 1"), "{}", peeked.stderr);
     assert_eq!(peeked.json()["missed"], 1);
+    assert_eq!(
+        send_lines(&cluster, "publish orders.new", "c\nd\n").ok(),
+        "sent 2, accepted 2: reached up to 0 subscribers; 2 messages skipped a full or suspended subscriber\n"
+    );
 
     cli(&cluster, "queue subscribe billing orders.> --when-full reject").ok();
     cli(&cluster, "send --topic orders.new c").fails(3, "is full and rejects publishes");

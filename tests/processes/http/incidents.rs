@@ -157,6 +157,11 @@ fn muted_problem_is_listed_and_leaves_the_work_healthy() {
             let cluster = api.get("/cluster");
             let problems = cluster["problems"].as_array().expect("a list");
             let problem = problems.iter().find(|problem| problem["code"] == "queue_full")?;
+            let message = problem["message"].as_str().expect("text");
+            assert!(
+                message.contains("further messages are rejected, or skip it where their route says so"),
+                "{message}"
+            );
             let seen = json!([cluster["health"], cluster["work_health"], problem["queue"], problem["muted"]]);
             (seen == json!(["healthy", work_health, "jobs", muted])).then_some(())
         });

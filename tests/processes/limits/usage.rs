@@ -275,12 +275,40 @@ fn copies_of_a_disabled_owner_are_held_until_it_is_enabled() {
     assert_has(&root.cli("queue show pay").ok(), "2 held until an owner");
     root.cli("queue purge pay").fails(2, "would drop 2 messages");
     root.cli("queue delete pay").fails(2, "would drop 2 messages");
+    root.cli("user delete erin")
+        .fails(2, "end as a gap, and are never delivered. Their targets have at least 2 held messages.");
+    for line in ["why pay", "queue peek pay"] {
+        assert_has(&root.cli(line).stderr, "2 messages held outside the queue until an owner");
+    }
+    let dry_run = root.cli("publish hr.pay x --dry-run").stdout;
+    assert_has(&dry_run, "held if its route's owner is disabled or expired");
+    assert_has(&dry_run, "its owner is disabled, has an expired login or has lost a permission");
 
     root.cli("user enable erin").ok();
     root.cli("publish hr.pay three").ok();
     wait_for("the release", || (counts() == json!([3, 0, 0])).then_some(()));
     assert_eq!(payloads(&root.get("/v1/queues/pay/messages")), ["one", "two", "three"]);
     assert!(!root.cli("queue show pay").ok().contains("suspended"));
+}
+
+#[test]
+fn status_names_the_held_copies_that_make_a_queue_miss_messages() {
+    let (cluster, admin) = secured_cluster(1);
+    let root = User::root(&cluster, admin);
+    let erin = root.add("default", "erin", &["manage queue:pay", "subscribe topic:hr.>"]);
+    root.cli("quota set --offline-bytes 200KiB").ok();
+    root.cli("queue create pay").ok();
+    erin.cli("queue subscribe pay hr.>").ok();
+    assert_has(&root.cli("queue subscriptions pay").ok(), "keep (not stated)");
+    root.cli("user disable erin").ok();
+    let message = json!({ "to": { "topic": "hr.pay" }, "payload": "x".repeat(10_000) });
+    for _ in 0..40 {
+        assert!(root.http.send("POST", "/v1/messages", &message).status < 300);
+    }
+    let status = wait_for("the misses to be reported", || {
+        Some(root.cli("status").stdout).filter(|status| status.contains("its held copies have used their share"))
+    });
+    assert!(status.contains("user hand-over") && !status.contains("Consume faster"), "{status}");
 }
 
 #[test]

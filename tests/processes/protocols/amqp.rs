@@ -203,9 +203,14 @@ fn ack_waits_past_the_margin_and_the_status_says_why() {
     let problem = wait_for("the waiting ack to be reported", || {
         let status = cluster.status()?;
         let problem = status["problems"].as_array()?.iter().find(|it| it["code"] == "acks_waiting")?;
-        (stat("next", "ready") == 17).then(|| problem.to_string())
+        // The queue is known only while the publish waits for room, and not while it is sent again.
+        let problem = problem.to_string();
+        (stat("next", "ready") == 17 && problem.contains("because the queue next is full")).then_some(problem)
     });
-    assert!(problem.contains("the queue is full") && problem.contains("margin"), "{problem}");
+    assert!(
+        problem.contains("an AMQP client in namespace default has acks that wait") && problem.contains("margin"),
+        "{problem}"
+    );
     assert!(limit_hits(&address, "ack_margin") > 0);
     assert_eq!(stat("jobs", "in_flight"), 1);
 

@@ -205,22 +205,42 @@ fn offline_session_full(name: &Name, is_group: bool, namespace: Holder<'_>) -> P
     problem(Severity::Info, "offline_session_full", None, message, action)
 }
 
+/// The number of copies that are held for `target`, if it has no other messages. Consuming makes no room then.
+async fn only_held_copies(scanner: &mut Scanner<'_>, grants: &Grants, target: &SkippedTarget) -> Option<u64> {
+    let query = if target.is_queue { Query::Queue(target.name.clone()) } else { Query::Inbox(target.name.clone()) };
+    let stats = match scanner.run(Scan::query(grants, &query, scanner.replica.estimated_time(), 0)).await.ok()?.0 {
+        Answer::Queue(queue) => queue.stats,
+        Answer::Inbox(inbox) => inbox.stats,
+        _ => return None,
+    };
+    (stats.held() == 0 && stats.suspended > 0).then_some(stats.suspended)
+}
+
 fn messages_skipped(
     SkippedTarget { name, is_queue, is_suspended, .. }: &SkippedTarget,
     namespace: Holder<'_>,
     muted: bool,
+    only_held: Option<u64>,
 ) -> Problem {
     let kind = if *is_queue { "queue" } else { "inbox" };
     let flag = namespace.namespace_flag();
-    let (reason, action) = match is_suspended {
-        true => (
+    let (reason, action) = match (is_suspended, only_held) {
+        (true, _) => (
             "a subscription or a binding is suspended",
             format!(
                 "No owner of that route has its permissions. `restante {kind} subscriptions {name}{flag}` and \
                  `restante binding list{flag}` show the owners. Repeat the route as a user who has them."
             ),
         ),
-        false => (
+        (false, Some(held)) => (
+            "its held copies have used their share",
+            format!(
+                "It has nothing to consume, but holds copies ({held}) for a disabled or expired owner. Enable that owner, have it \
+                 log in, or hand its routes over with `restante user hand-over{flag}`. To hold more, raise --offline-bytes or \
+                 --storage-bytes with `restante quota set`."
+            ),
+        ),
+        (false, None) => (
             "it is full or has used its share",
             format!(
                 "Consume faster, or raise its limits; see `restante {kind} show {name}{flag}`. Someone who may manage the topic or \
@@ -283,7 +303,8 @@ impl Findings {
                         QueueProblem::MessagesSkipped,
                         replica_time,
                     );
-                self.add(whole, || messages_skipped(&target, whole, is_muted));
+                let only_held = only_held_copies(scanner, grants, &target).await;
+                self.add(whole, || messages_skipped(&target, whole, is_muted, only_held));
             }
         }
         self.add_stopped_jobs(scanner, grants, namespace).await;

@@ -104,7 +104,10 @@ fn describe_queue(standstill: &Standstill, name: &Name, commands: Commands<'_>) 
     let mute = |text: &str| commands.advise(text, format!("queue mute {queue} {}", standstill.problem));
     match standstill.problem {
         QueueProblem::QueueFull | QueueProblem::MessagesSkipped => (
-            format!("{the_queue} is full: it holds {}, and rejects more", counted(count, "message")),
+            format!(
+                "{the_queue} is full: it holds {}, and further messages are rejected, or skip it where their route says so",
+                counted(count, "message")
+            ),
             vec![
                 commands.advise("See why its messages wait, and end that", format!("why {queue}")),
                 commands.advise("Or raise its limits", format!("queue set {queue} --max-messages N --max-bytes SIZE")),

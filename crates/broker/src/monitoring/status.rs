@@ -215,7 +215,7 @@ fn cached_report(replica: &Replica, registry: &SessionRegistry, disk: Option<Dis
         RaftRole::Shutdown => "stopping",
     };
     let mut local_problems = local_problems(replica, &servers, disk.as_ref());
-    local_problems.extend(reached_server_limits(replica));
+    local_problems.extend(reached_server_limits(replica, registry));
     local_problems.extend(level_too_low(replica, registry));
     local_problems.extend(second_cluster(replica, registry));
     let mut problems: Vec<String> = local_problems.iter().map(|p| format!("{}. {}", p.message, p.action)).collect();

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use parking_lot::Mutex;
+use restante_proto::messaging::sharing::Recipients;
 use restante_proto::routing::ConnectionId;
 use restante_proto::security::auth::Actor;
 use tokio::sync::{Notify, oneshot};
@@ -61,6 +62,13 @@ impl BlockedPublishers {
         };
         self.arrived.notify_one();
         let _ = resumed.await;
+    }
+
+    /// Who has sent the blocked message of `connection`, and to whom.
+    pub fn find(&self, connection: ConnectionId) -> Option<(Actor, Recipients)> {
+        let line = self.line.lock();
+        let blocked = line.waiting.values().find(|it| it.connection == connection)?;
+        Some((blocked.actor.clone(), blocked.message.to.clone()))
     }
 
     pub fn is_empty(&self) -> bool {

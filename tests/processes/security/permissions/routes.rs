@@ -59,6 +59,7 @@ fn deleting_a_user_ends_subscriptions_and_delayed_messages_only_on_request() {
     for target in ["/v1/users/alice", "/v1/users/alice?delayed_messages=true"] {
         let refused = server.send(&server.admin_token, "DELETE", target, &Value::Null);
         assert_eq!((refused.status, refused.json()["code"].take()), (409, json!("in_use")));
+        assert!(refused.json()["detail"].as_str().is_some_and(|detail| detail.contains("?objects=true")));
     }
     assert_eq!((subscriptions(), delayed()), (json!(["alice", "bob"]), json!(2)));
 

@@ -2,9 +2,9 @@
 
 use axum::Extension;
 use axum::http::StatusCode;
-use restante_broker::{Caller, RequestSession};
-use restante_proto::Name;
+use restante_broker::{Caller, RequestError, RequestSession};
 use restante_proto::security::access::{AccessAnswer, AccessChange, AccessQuery, AlsoDeleted, ListChange, UserInfo};
+use restante_proto::{ErrorCode, Name};
 
 use super::{change, new_request_id, read};
 use crate::v1::extract::{Json, UserPath};
@@ -125,8 +125,14 @@ pub(super) async fn delete(
     query: Query,
 ) -> Result<Reply, Problem> {
     let also = AlsoDeleted { objects: query.flag("objects")?, delayed_messages: query.flag("delayed_messages")? };
-    change(&caller.connect()?, AccessChange::DeleteUser { user, also }).await?;
-    Ok(Reply::no_content())
+    match change(&caller.connect()?, AccessChange::DeleteUser { user, also }).await {
+        Ok(()) => Ok(Reply::no_content()),
+        Err(RequestError::Rejected(ErrorCode::InUse { kind, reason })) if !also.objects => {
+            Err(RequestError::Rejected(ErrorCode::InUse { kind, reason: format!("{reason}, with ?objects=true") })
+                .into())
+        }
+        Err(failure) => Err(failure.into()),
+    }
 }
 
 /// Sets a user's password, and ends the sessions and connections that used the old one. The tokens from `restante login` are
