@@ -4,7 +4,7 @@
 //! lost. So once a cluster has had a store, a server writes only to one that holds proof, or that an operator has accepted.
 //! An upload that was in progress during an unmount may be in the wrong place, so not every object is proof.
 
-use restante_object_format::{Manifest, ManifestName, ObjectError, ObjectErrorKind, ServerName, TopicName};
+use restante_object_format::{Manifest, ManifestName, ObjectError, ObjectErrorKind, ServerName, Store, TopicName};
 use restante_proto::Offset;
 use restante_runtime as runtime;
 use restante_storage::{has_object_store, set_has_object_store};
@@ -19,8 +19,8 @@ fn not_ours(cause: String) -> Failure {
     Failure { cause, action }
 }
 
-async fn list_markers(objects: &Objects) -> Result<Vec<ServerName>, ObjectError> {
-    Ok(objects.store.list(None).await?.into_keys().collect())
+async fn list_markers(store: &Store) -> Result<Vec<ServerName>, ObjectError> {
+    Ok(store.list(None).await?.into_keys().collect())
 }
 
 /// Whether a majority of the voters has written one of the `markers`.
@@ -58,6 +58,7 @@ pub(super) async fn record(replica: &Replica, objects: &Objects, markers: &[Serv
 pub(super) async fn prove(
     replica: &Replica,
     objects: &Objects,
+    store: &Store,
     doubted: Option<ServerName>,
 ) -> Result<Vec<ServerName>, Failure> {
     let is_recorded = is_recorded(replica, objects).await?;
@@ -65,13 +66,13 @@ pub(super) async fn prove(
     let has_tiered = !objects.is_restored && replica.store.state_machine.lock().tiered_bytes() > 0;
     let is_first = !is_recorded && !has_tiered && objects.backed_up() == 0;
     if is_first {
-        objects.store.prepare().await?;
+        store.prepare().await?;
     }
-    let mut markers = list_markers(objects).await?;
+    let mut markers = list_markers(store).await?;
     markers.retain(|name| Some(*name) != doubted);
     // The marker of one other server proves too little, because a new disk may have taken this store for the first.
     let has_marker = markers.iter().any(|name| !is_recorded || name.replica_id == replica.me.replica_id);
-    if is_first || has_marker || has_majority(replica, &markers) || has_our_data(replica, objects).await? {
+    if is_first || has_marker || has_majority(replica, &markers) || has_our_data(replica, objects, store).await? {
         return Ok(markers);
     }
     objects.ownership.lock().is_shared = false;
@@ -82,8 +83,7 @@ pub(super) async fn prove(
 }
 
 /// Whether the store has a whole snapshot or a recorded object. Those remain if the markers were deleted.
-async fn has_our_data(replica: &Replica, objects: &Objects) -> Result<bool, Failure> {
-    let store = &objects.store;
+async fn has_our_data(replica: &Replica, objects: &Objects, store: &Store) -> Result<bool, Failure> {
     for name in store.list::<ManifestName>(None).await?.into_keys().rev() {
         match store.get(name).await {
             Ok(Manifest::Complete(it)) if it.has_parts(name, &store.list(None).await?) => return Ok(true),
@@ -138,7 +138,7 @@ async fn find_lost_object(replica: &Replica, Objects { store, .. }: &Objects) ->
 /// Fails if the store lacks what was tiered last, as an outdated copy does, unless an operator has accepted it.
 pub(super) async fn check_current(replica: &Replica, objects: &Objects) -> Result<(), Failure> {
     match find_lost_object(replica, objects).await? {
-        Some(name) if !list_markers(objects).await?.contains(&ServerName::ACCEPTED) => Err(not_ours(format!(
+        Some(name) if !list_markers(&objects.store).await?.contains(&ServerName::ACCEPTED) => Err(not_ours(format!(
             "it may be the wrong one or an outdated copy, because it lacks {}",
             objects.store.name_of(name)
         ))),
@@ -149,5 +149,5 @@ pub(super) async fn check_current(replica: &Replica, objects: &Objects) -> Resul
 /// Whether a download may have missed the object `name` only because the directory was not mounted.
 pub(crate) async fn was_unmounted(replica: &Replica, objects: &Objects, name: TopicName) -> Result<bool, ObjectError> {
     let store = &objects.store;
-    Ok(store.is_directory() && (!has_majority(replica, &list_markers(objects).await?) || store.contains(name).await?))
+    Ok(store.is_directory() && (!has_majority(replica, &list_markers(store).await?) || store.contains(name).await?))
 }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use restante_object_format::{Backoff, ObjectErrorKind, ObjectName, ServerMarker, ServerName, Store};
+use restante_object_format::{Backoff, ObjectErrorKind, ObjectName, RetryPolicy, ServerMarker, ServerName, Store};
 use restante_proto::limits::BACKUP_LAG_MAX;
 use restante_runtime as runtime;
 
@@ -100,16 +100,22 @@ async fn announce(replica: &Replica, objects: &Objects) -> Result<Vec<ServerName
     let store = &objects.store;
     let is_new = || objects.ownership.lock().has_conditional_writes.is_none();
     let _announcing = Some(objects.announcing.lock().await).filter(|_| is_new());
-    let proved = ownership::prove(replica, objects, is_new().then_some(name)).await;
+    let doubted = is_new().then_some(name);
+    let proved = ownership::prove(replica, objects, store, doubted).await;
     let mut markers = proved.inspect_err(|_| objects.ownership.lock().confirmed_at = None)?;
     if !markers.contains(&name) {
         check_key(store, markers.clone()).await?;
         super::origin::record(replica, store).await?;
-        store.create(name, marker_contents(replica)).await?;
-        let is_conditional = store.create(name, marker_contents(replica)).await?.is_some();
+        // Retries can outlast a mount, so the proof may be that of another directory than the one which gets the marker.
+        let writer = without_retries_in_directory(replica, store);
+        if store.is_directory() {
+            ownership::prove(replica, objects, &writer, doubted).await?;
+        }
+        writer.create(name, marker_contents(replica)).await?;
+        let is_conditional = writer.create(name, marker_contents(replica)).await?.is_some();
         // A marker that has reached the mount point instead must not become proof.
         if store.is_directory() && is_new() {
-            ownership::prove(replica, objects, Some(name)).await?;
+            ownership::prove(replica, objects, store, Some(name)).await?;
         }
         if objects.ownership.lock().has_conditional_writes.replace(is_conditional) != Some(false) && !is_conditional {
             tracing::warn!("the object store has no conditional writes; `restante status` says what that risks");
@@ -121,6 +127,12 @@ async fn announce(replica: &Replica, objects: &Objects) -> Result<Vec<ServerName
     ownership::record(replica, objects, &markers).await?;
     objects.ownership.lock().confirmed_at = Some(runtime::now());
     Ok(markers)
+}
+
+/// The `store`, which tries each request only once if it is a directory.
+pub(super) fn without_retries_in_directory(replica: &Replica, store: &Store) -> Store {
+    let retry = replica.settings.object_store.retry;
+    store.with_retry(if store.is_directory() { RetryPolicy { timeout: Duration::ZERO, ..retry } } else { retry })
 }
 
 /// Fails if some of the `markers` are encrypted, and this server can read none of those.

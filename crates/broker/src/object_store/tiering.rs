@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesOrdered, StreamExt as _};
 use rand::Rng as _;
-use restante_object_format::{RetryPolicy, TopicMessages, TopicName, TopicRun};
+use restante_object_format::{TopicMessages, TopicName, TopicRun};
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 use restante_proto::messaging::retention::TieredObject;
 use restante_proto::request::command::Command;
@@ -15,7 +15,7 @@ use restante_runtime::Probe;
 use restante_state::{PendingRun, TopicStorage};
 
 use super::ownership::check_current;
-use super::servers::{confirm_shared, create_confirmed};
+use super::servers::{confirm_shared, create_confirmed, without_retries_in_directory};
 use super::work::{Term, repeat};
 use crate::delivery::contents::{ContentLoader, into_stored_contents};
 use crate::delivery::failure::{MessageList, ReadFailure};
@@ -158,13 +158,7 @@ async fn upload(
     };
     // A failed attempt may have left the object on a mount point, where it would be proof of ownership once it is recorded.
     // So in a directory, each attempt needs a new name.
-    let objects = &term.objects.store;
-    let retry = term.settings().retry;
-    let objects = objects.with_retry(if objects.is_directory() {
-        RetryPolicy { timeout: Duration::ZERO, ..retry }
-    } else {
-        retry
-    });
+    let objects = without_retries_in_directory(term.replica, &term.objects.store);
     let messages = TopicMessages { runs: runs.into_iter().filter_map(to_topic_run).collect() };
     create_confirmed(term, &objects, name, messages).await?;
     Ok(Some(name))
