@@ -98,6 +98,8 @@ pub(super) struct Channel {
     pub unanswered: usize,
     /// Set in confirm mode.
     pub confirms: Option<Confirms>,
+    /// Whether the client has asked for confirms. Unlike [`Self::confirms`], it stays set after a rejected publish.
+    has_selected_confirms: bool,
     /// Set in transaction mode.
     pub transaction: Option<Box<Transaction>>,
     pub deliveries: Deliveries,
@@ -119,6 +121,7 @@ impl Channel {
             assembly: Assembly::default(),
             unanswered: 0,
             confirms: None,
+            has_selected_confirms: false,
             transaction: None,
             deliveries: Deliveries::new(number),
             last_queue: None,
@@ -143,6 +146,9 @@ impl Channel {
         // A client may stop in the middle of a message when it learns that the channel is closed.
         if matches!(self.phase, Phase::Failed | Phase::Ended) {
             self.assembly.abandon(shared);
+            if let Frame::Publish(_) = frame {
+                self.lose_publish(shared);
+            }
             if !matches!(frame, Frame::Method(_)) {
                 return Ok(());
             }
@@ -263,23 +269,30 @@ impl Channel {
         }
         let mut result = Ok(());
         match (&self.phase, step) {
-            (Phase::Open, Step::Publish(message)) => result = message.and_then(|it| self.publish(shared, it)),
+            (Phase::Open, Step::Publish(message)) => {
+                result = message.and_then(|it| self.publish(shared, it)).inspect_err(|_| _ = self.lose_publish(shared));
+            }
             (Phase::Open, Step::Method(method)) => result = self.on_method(shared, method),
             (Phase::Unopened | Phase::Failed, Step::Method(AMQPClass::Channel(Open(_)))) => {
                 self.phase = Phase::Open;
                 self.deliveries = Deliveries::new(self.number);
                 self.confirms = None;
+                self.has_selected_confirms = false;
+                shared.losing_channels.remove(&self.number);
                 self.transaction = None;
                 self.last_queue = None;
                 self.send(shared, AMQPClass::Channel(OpenOk(channel::OpenOk {})));
             }
             // Both sides have closed the channel at the same time.
             (Phase::Unopened | Phase::Failed, Step::Method(AMQPClass::Channel(Close(_)))) => {
+                shared.losing_channels.remove(&self.number);
                 self.send(shared, AMQPClass::Channel(CloseOk(channel::CloseOk {})));
             }
             (Phase::Unopened | Phase::Failed, Step::Method(AMQPClass::Channel(CloseOk(_)))) => {
                 self.phase = Phase::Unopened;
+                shared.losing_channels.remove(&self.number);
             }
+            (Phase::Closing(_) | Phase::Failed, Step::Publish(_)) => _ = self.lose_publish(shared),
             (Phase::Unopened, _) => result = Err(Failure::new(Code::ChannelError, "expected 'channel.open'")),
             (Phase::Closing(_) | Phase::Failed | Phase::Ended, _) => {}
         }
@@ -298,6 +311,7 @@ impl Channel {
                     return Err(Failure::new(Code::PreconditionFailed, "cannot switch from tx to confirm mode"));
                 }
                 self.confirms.get_or_insert_default();
+                self.has_selected_confirms = true;
                 if !select.nowait {
                     self.send(shared, AMQPClass::Confirm(confirm::AMQPMethod::SelectOk(confirm::SelectOk {})));
                 }
@@ -339,6 +353,9 @@ impl Channel {
         if let Then::Publish(message) = &then {
             shared.backlog_bytes -= message.bytes();
             shared.lookups -= 1;
+            if result.is_err() || self.phase != Phase::Open {
+                self.lose_publish(shared);
+            }
         }
         match (result, then) {
             (Err(error), _) => self.fail(shared, subject.failure(shared, &error).during(self.method)),
@@ -381,6 +398,14 @@ impl Channel {
     pub fn get(&mut self, shared: &mut Shared, queue: Name, no_ack: bool) {
         let get = Get { queue: queue.clone(), no_ack, is_early: !self.is_committed(shared) };
         self.call(shared, Call::Get(queue.clone()), Subject::queue(&queue), Then::Get(get));
+    }
+
+    /// Notes that a publish was not stored because the channel has failed. Returns whether the client could not have waited for its
+    /// outcome, so that the settlements of the other channels must not take effect either.
+    pub fn lose_publish(&self, shared: &mut Shared) -> bool {
+        let is_unnoticed = !self.has_selected_confirms && self.transaction.is_none();
+        shared.losing_channels.extend(is_unnoticed.then_some(self.number));
+        is_unnoticed
     }
 
     /// Closes the channel, or the whole connection if the failure's code requires that.

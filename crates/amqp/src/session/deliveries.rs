@@ -269,6 +269,7 @@ impl Deliveries {
         if !self.has_held() {
             self.settled = 0;
         }
+        let how = if shared.losing_channels.is_empty() { how } else { &Settlement::Nack(Nack::Release) };
         self.take_unacked(tag, multiple, |this, _, lease| this.settle_or_hold(shared, lease, how))
     }
 
@@ -373,7 +374,7 @@ impl Deliveries {
         }
     }
 
-    /// Gives back the messages that were settled after the publish `rejected`, which closes the channel.
+    /// Gives back the messages that were settled after the publish `rejected`.
     pub fn revoke_held(&mut self, rejected: u64) {
         for (publish, _, how) in self.held.iter_mut().filter(|(publish, ..)| *publish >= rejected) {
             *publish = rejected;

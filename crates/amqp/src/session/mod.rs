@@ -144,6 +144,9 @@ struct Shared {
     publisher: Publisher<Origin>,
     /// The sequence of the last publish on a channel without confirms. Its client has no way to wait for it.
     last_without_confirm: u64,
+    /// The channels without confirms that have failed to store a publish, until the client confirms that they are closed. Meanwhile
+    /// every settlement gives its message back, because it may rely on that publish.
+    losing_channels: FxHashSet<u16>,
     /// Number of publishes that wait for a [`Call::FindExchange`]. Input waits too, so that no ack passes them.
     lookups: usize,
     consumers: Consumers,
@@ -215,6 +218,7 @@ impl AmqpSession {
             publisher: Publisher::new(terms.connection, limits::PRODUCER_IN_FLIGHT_DEFAULT as usize),
             consumers: Consumers::new(terms.server.clone(), random.random()),
             last_without_confirm: 0,
+            losing_channels: FxHashSet::default(),
             lookups: 0,
             attaching: FxHashMap::default(),
             attached: FxHashMap::default(),
@@ -381,7 +385,14 @@ impl AmqpSession {
             _ => {}
         }
         while let Some(published) = self.shared.publisher.next_outcome() {
-            self.with_channel(Some(published.token.channel), |channel, shared| channel.on_outcome(shared, published));
+            let mut is_lost = false;
+            self.with_channel(Some(published.token.channel), |channel, shared| {
+                is_lost = channel.on_outcome(shared, published)
+            });
+            if is_lost {
+                let channels = self.channels.values_mut().filter(|channel| channel.transaction.is_none());
+                channels.for_each(|channel| channel.deliveries.revoke_held(self.shared.publisher.confirmed()));
+            }
         }
     }
 

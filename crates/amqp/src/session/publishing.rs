@@ -221,7 +221,12 @@ impl Channel {
         }
     }
 
-    pub fn on_outcome(&mut self, shared: &mut Shared, Published { message, token, outcome }: Published<Origin>) {
+    /// Returns whether the publish is [lost](Self::lose_publish) for a client that could not have waited for it.
+    pub fn on_outcome(
+        &mut self,
+        shared: &mut Shared,
+        Published { message, token, outcome }: Published<Origin>,
+    ) -> bool {
         self.unanswered -= 1;
         let is_accepted = match outcome {
             SendOutcome::Reached { inboxes: 0, full: 0 } | SendOutcome::Rejected(SendRejection::NoSuchQueue) => {
@@ -241,10 +246,18 @@ impl Channel {
                 self.confirms = None;
                 self.deliveries.revoke_held(shared.publisher.confirmed());
                 shared.exchanges.clear();
-                return self.fail(shared, failure(shared, &message, rejection).during(codec::PUBLISH));
+                let is_lost = self.lose_publish(shared);
+                self.fail(shared, failure(shared, &message, rejection).during(codec::PUBLISH));
+                return is_lost;
             }
             _ => true,
         };
+        self.answer_publish(shared, is_accepted);
+        false
+    }
+
+    /// Confirms or nacks the oldest publish without an answer.
+    fn answer_publish(&mut self, shared: &mut Shared, is_accepted: bool) {
         if !is_accepted && self.transaction.is_some() {
             self.deliveries.revoke_held(shared.publisher.confirmed());
             let reason = "partial tx completion: a full queue has refused a message, so the acks are not applied";

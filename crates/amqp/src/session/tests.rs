@@ -450,6 +450,26 @@ fn ack_takes_effect_only_after_the_publishes_before_it() {
 }
 
 #[test]
+fn ack_gives_its_message_back_if_another_channel_without_confirms_loses_a_publish() {
+    for exchange in ["", "missing"] {
+        let mut rig = Rig::new();
+        rig.consume("q", false);
+        rig.lease(1, 1, 3);
+        rig.send(2, method!(Basic basic::Publish, exchange: exchange.into()));
+        rig.client.content(2, &[0, 0], b"");
+        rig.ack(1, false);
+        match exchange {
+            "" => rig.outcomes(&[SendOutcome::Rejected(SendRejection::PermissionDenied)]),
+            _ => _ = rig.answer(Err(RoutingError::NoSuchExchange(Name::new(exchange).unwrap()).into())),
+        }
+        rig.ack(2, false);
+        rig.send(2, method!(Channel channel::CloseOk));
+        rig.ack(3, false);
+        assert_eq!(rig.commit(), ["1 Nack(Release) 1-2 Ack 3-3"], "{exchange:?}");
+    }
+}
+
+#[test]
 fn ack_waits_for_another_channel_without_confirms_and_outlasts_a_close() {
     let mut rig = Rig::new();
     rig.consume("q", false);

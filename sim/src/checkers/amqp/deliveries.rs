@@ -207,7 +207,10 @@ impl<'a> Connection<'a> {
                     Some(Settlement::Ack) => has_no_acks(opener.request) || asked == Some(Disposition::Ack),
                     Some(Settlement::Nack(Nack::DeadLetter { .. })) => asked == Some(Disposition::Reject),
                     Some(Settlement::Nack(Nack::Release)) => {
-                        asked == Some(Disposition::Requeue) || seen.is_none() || may_close()
+                        asked == Some(Disposition::Requeue)
+                            || seen.is_none()
+                            || may_close()
+                            || (asked.is_some() && self.may_have_lost_publish(logged))
                     }
                     other => other == Some(&Settlement::Return) && seen.is_none(),
                 },

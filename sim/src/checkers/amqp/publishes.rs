@@ -68,6 +68,17 @@ impl<'a> Connection<'a> {
         self.socket.sent.iter().any(|it| it.channel == channel && *it.request == Request::SelectConfirms)
     }
 
+    fn may_have_failed(&self, channel: ChannelId, by: &Logged<'_>) -> bool {
+        self.socket.failed_at(channel).is_some() || !self.failure_codes(channel, self.audit.moment(by.at)).is_empty()
+    }
+
+    /// Whether a channel without confirms may have failed with a publish, so that the settlements of the others give their messages back.
+    pub(super) fn may_have_lost_publish(&self, logged: &Logged<'_>) -> bool {
+        let earlier = self.socket.sent.iter().filter(|it| it.sent.applied < logged.state);
+        let mut publishes = earlier.filter(|it| matches!(it.request, Request::Publish { .. }));
+        publishes.any(|it| !self.has_confirms(it.channel) && self.may_have_failed(it.channel, logged))
+    }
+
     /// Checks that the ack `asked`, which `logged` commits, follows the earlier publishes of its channel and of all channels
     /// without confirms. A publish that never reaches the log counts too, unless it is on another channel that has failed.
     pub(super) fn check_ack_order(&self, asked: &Asked<'_>, logged: &Logged<'_>) -> Checked {
@@ -75,14 +86,12 @@ impl<'a> Connection<'a> {
         let earlier = socket.commands.iter().take_while(|it| !std::ptr::eq(it.step, logged.step));
         let committed =
             BTreeSet::from_iter(earlier.flat_map(Sent::all_of).map(|sent| Label::of_content(&sent.content)));
-        let may_have_failed = |channel| {
-            socket.failed_at(channel).is_some() || !self.failure_codes(channel, self.audit.moment(logged.at)).is_empty()
-        };
         socket.sent.iter().take_while(|it| it.sent != asked.sent).try_for_each(|publish| {
             let Request::Publish { message, .. } = publish.request else { return Ok(()) };
             let label = Label::of(&message.body);
             let is_discarded = || {
-                self.sends().all(|sent| Label::of_content(&sent.content) != label) && may_have_failed(publish.channel)
+                self.sends().all(|sent| Label::of_content(&sent.content) != label)
+                    && self.may_have_failed(publish.channel, logged)
             };
             let is_in_order = committed.contains(&label)
                 || (publish.channel != asked.channel && (self.has_confirms(publish.channel) || is_discarded()));

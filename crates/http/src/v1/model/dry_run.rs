@@ -146,14 +146,10 @@ fn summary(run: &dry_run::DryRun) -> String {
     text + "."
 }
 
-// A dry run does not tell a route that holds its copies from one that misses them, so these texts cover both.
-const SUSPENDED_TARGET: &str = "suspended: held if its route's owner is disabled or expired, and otherwise missed";
-const SUSPENDED_ROUTE: &str = "suspended: its owner is disabled, has an expired login or has lost a permission";
-
 impl From<dry_run::DryRun> for DryRun {
     fn from(run: dry_run::DryRun) -> Self {
         let target = |it: dry_run::DryRunTarget| DryRunTarget {
-            text: if it.outcome == DryRunOutcome::Suspended { SUSPENDED_TARGET } else { it.text() }.to_owned(),
+            text: it.text().to_owned(),
             place: it.place,
             outcome: it.outcome,
             offline: it.is_offline,
@@ -175,7 +171,7 @@ impl From<dry_run::DryRunRoute> for DryRunRoute {
     fn from(route: dry_run::DryRunRoute) -> Self {
         Self {
             title: route.title(),
-            text: if route.status == DryRunStatus::Suspended { SUSPENDED_ROUTE.to_owned() } else { route.text() },
+            text: route.text(),
             kind: route.kind,
             exchange: route.exchange,
             key: route.key,
