@@ -180,7 +180,9 @@ impl DryRunTarget {
             DryRunOutcome::SkippedFull if self.is_offline => "skipped: the session is offline, and is at its limit",
             DryRunOutcome::SkippedFull => "skipped: it is full",
             DryRunOutcome::SkippedShare => "skipped: its owner has used its share of the storage",
-            DryRunOutcome::Suspended => "not delivered: its route is suspended",
+            DryRunOutcome::Suspended => {
+                "suspended: held if its route's owner is disabled or expired, and otherwise missed"
+            }
             DryRunOutcome::DeadLettered => "dead-lettered: the queue is at its length limit",
             DryRunOutcome::Delivered if self.is_offline => "stored until the offline session returns",
             DryRunOutcome::Delivered => "delivered",
@@ -293,7 +295,9 @@ impl DryRunRoute {
             DryRunStatus::Offline => "the session is offline, and messages at QoS 0 are not stored for it",
             DryRunStatus::Unreadable => "its owner may not read this topic",
             DryRunStatus::SystemTopic => "a leading wildcard matches no topic that starts with $",
-            DryRunStatus::Suspended => "suspended: its owner has lost a permission",
+            DryRunStatus::Suspended => {
+                "suspended: its owner is disabled, has an expired login or has lost a permission"
+            }
             DryRunStatus::CrossingOff => "this namespace keeps topics and amq.topic apart",
             DryRunStatus::CrossingDenied => {
                 "you, or the owner of the route to amq.topic, may not publish to this topic"
