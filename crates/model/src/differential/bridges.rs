@@ -35,7 +35,7 @@ pub(super) const KINDS: [(usize, DrawCommand); 11] = [
     (6, |draw| draw.send_forwarded()),
     (6, |draw| draw.publish_value()),
     (6, |draw| draw.send_jobs()),
-    (3, |draw| draw.flow_command()),
+    (8, |draw| draw.flow_command()),
     (2, |draw| draw.operate(draw.source_operation())),
 ];
 

@@ -147,8 +147,9 @@ pub struct Queue {
     pub leases_in_round: u64,
     /// The policy that was last applied to it.
     pub policy: Option<restante_proto::routing::AppliedPolicy>,
-    /// The last offset that it held when a policy shortened its TTL, and the TTL in milliseconds that the messages up to there keep.
-    pub spared: Option<(Offset, Option<u64>)>,
+    /// The last offset that it held when a policy shortened its TTL, the TTL in milliseconds that the messages up to there keep, and
+    /// when that was. Copies that were held then move the offset on as they are released.
+    pub spared: Option<(Offset, Option<u64>, Time)>,
     /// Since when its ready suspects have found no idle consumer.
     pub suspects_since: Time,
     /// Whether a suspect was isolated since the last other message was leased.

@@ -4,12 +4,12 @@ use restante_proto::limits::quota::ClusterQuota;
 use restante_proto::messaging::sharing::{Address, SendOptions, Target, WhenFull};
 use restante_proto::queue::QueueSetting;
 use restante_proto::request::operation::Operation;
-use restante_proto::routing::{ConnectionId, RoutingChange, TOPIC_EXCHANGE, Value};
+use restante_proto::routing::{ConnectionId, Policy, PolicyScope, RoutingChange, RoutingError, TOPIC_EXCHANGE, Value};
 use restante_proto::security::access::{AccessChange, AlsoDeleted, ListChange};
 use restante_proto::security::auth::{Actor, Claims, Subject, UserKind};
 use restante_proto::{ErrorCode, NamespaceId, SendOutcome, SendRejection, Timestamp};
 
-use crate::fixture::{Log, name, permissions, text};
+use crate::fixture::{Log, arguments, name, permissions, text};
 
 const READING: &str = "subscribe topic:events";
 const GUEST: [&str; 3] = [READING, "manage queue:own", "consume queue:own"];
@@ -149,6 +149,60 @@ fn held_copies_end_as_a_gap_if_the_permission_is_revoked() {
     publish(&mut log, sender, &["public"]);
     assert_eq!((log.payloads("own"), gaps(&log)), (vec!["public".to_owned()], vec![2]));
     assert_eq!(log.queue("own").counters.skipped, 2);
+}
+
+#[test]
+fn gap_past_the_share_follows_the_held_copies() {
+    let (mut log, sender) = start_suspended(Log::new());
+    log.operate(Operation::UpdateQuotas(vec![ClusterQuota::OfflineBytes(5000)])).unwrap();
+    let payload = "x".repeat(1000);
+    assert_eq!(publish(&mut log, sender, &[payload.as_str(); 5]), [STORED, STORED, MISSED, MISSED, MISSED]);
+    log.enable("guest");
+    log.wait(0);
+    assert_eq!(gaps(&log), [0, 3]);
+}
+
+#[test]
+fn absent_reader_without_a_share_leaves_storage_for_the_others() {
+    let (mut log, sender) = start(Log::new());
+    log.act_as("guest", |log| log.subscribe("own", "events"));
+    log.declare_queue("other", &[]);
+    log.operate(Operation::UpdateQuotas(vec![ClusterQuota::StorageBytes(Some(1 << 20))])).unwrap();
+    let payload = "x".repeat(50_000);
+    let outcomes = publish(&mut log, sender, &[payload.as_str(); 25]);
+    assert_eq!(outcomes, [[STORED; 15].as_slice(), &[MISSED; 10]].concat());
+    assert!(matches!(log.send_plain(sender, Target::Queue("other"), &payload), Ok(SendOutcome::Accepted(_))));
+}
+
+#[test]
+fn queue_with_held_copies_is_not_empty() {
+    let (mut log, sender) = start_suspended(Log::new());
+    publish(&mut log, sender, &["1"]);
+    let delete = RoutingChange::DeleteQueue { name: name("own"), if_unused: false, if_empty: true };
+    assert_eq!(log.change(None, delete), Err(RoutingError::NotEmpty.into()));
+}
+
+#[test]
+fn policy_ttl_spares_the_copies_that_are_held_when_it_is_set() {
+    let (mut log, sender) = start_suspended(Log::new());
+    publish(&mut log, sender, &["before"]);
+    let policy = Policy {
+        name: name("ttl"),
+        pattern: "^own$".into(),
+        scope: PolicyScope::Queues,
+        priority: 0,
+        definition: arguments(&[("message-ttl", Value::Integer(10))]),
+        covers_undeclared: false,
+    };
+    log.change(None, RoutingChange::SetPolicy(policy)).unwrap();
+    log.wait(1);
+    publish(&mut log, sender, &["after"]);
+    log.restart();
+    log.wait(100);
+    log.enable("guest");
+    log.wait(0);
+    log.restart();
+    assert_eq!(log.payloads("own"), ["before"]);
 }
 
 #[test]

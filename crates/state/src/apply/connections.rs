@@ -64,7 +64,10 @@ pub(super) fn change(
         }
         RoutingChange::DeleteQueue { name, if_unused, if_empty } => match find(&name) {
             Ok((key, RoutingOutcome::Queue { messages, .. }))
-                if if_empty && (messages > 0 || logs.catalog.has_waiting_letters(key)) =>
+                if if_empty
+                    && (messages > 0
+                        || logs.catalog.has_waiting_letters(key)
+                        || logs.catalog.destinations.get(key).held_bytes() > 0) =>
             {
                 Err(ErrorCode::from(RoutingError::NotEmpty).into())
             }

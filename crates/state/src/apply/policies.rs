@@ -87,7 +87,7 @@ fn update_queue(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Resu
     for change in changes {
         settings.set(change).map_err(|_| inconsistent("a policy has an invalid setting"))?;
     }
-    let spared = logs.catalog.destinations.get(key).spared_from(settings.ttl_ms);
+    let spared = logs.catalog.destinations.get(key).spared_from(settings.ttl_ms, logs.catalog.time);
     queues::replace_settings(logs, key, settings, emit)?;
     logs.catalog.queue_mut(key)?.spared = spared.filter(|_| logs.catalog.rules().spares_backlog());
     Ok(true)

@@ -530,6 +530,8 @@ pub(crate) struct Spared {
     /// The offset of the last one.
     pub up_to: u64,
     pub ttl_ms: Option<u64>,
+    /// When the policy did that. Copies that were held then are spared too, once they are released.
+    pub at: Time,
 }
 
 /// The longer of two TTLs, where `None` is no limit.

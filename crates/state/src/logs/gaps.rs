@@ -1,7 +1,7 @@
 //! Tells the reader of an inbox or a queue how many publishes it has missed.
 //!
 //! The number travels in the [`History`](restante_proto::queue::History) of a message that the reader has yet to get: the newest one if
-//! that is certain, and otherwise the next that is routed there.
+//! that is certain, and otherwise the next that is routed there. Held copies are older than a gap, so only the last of them reports it.
 
 use std::io;
 
@@ -61,8 +61,9 @@ impl Logs<'_> {
             return Ok(());
         }
         let end = destination.inbox.end();
-        let has_carrier =
-            is_end_unseen(destination) && destination.inbox.log.first(&self.index.spans, end, end)?.is_some();
+        let has_carrier = destination.held_bytes() == 0
+            && is_end_unseen(destination)
+            && destination.inbox.log.first(&self.index.spans, end, end)?.is_some();
         self.postpone_gap(key, count);
         if has_carrier { self.report_gap(key, end) } else { Ok(()) }
     }

@@ -74,8 +74,11 @@ impl Logs<'_> {
                 self.free_capacity(key, bytes, 0, emit)?;
                 self.count_received(key, 1);
                 let Offset(offset) = self.append(key, arrival)?;
-                self.report_gap(key, offset)?;
+                if self.catalog.destinations.get(key).held_bytes() == 0 {
+                    self.report_gap(key, offset)?;
+                }
                 let destination = self.catalog.destinations.get_mut(key);
+                destination.spare_released(offset, visible_at);
                 if destination.observed.oldest.0 == offset {
                     destination.observed.oldest.1 = visible_at;
                 }

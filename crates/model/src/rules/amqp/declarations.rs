@@ -107,7 +107,8 @@ impl Model {
             DeleteQueue { .. } if found.is_none() => {}
             DeleteQueue { if_unused, if_empty, .. } => {
                 let id = unlocked?;
-                ensure(!if_empty || messages + self.waiting_dead_letters(id) == 0, RoutingError::NotEmpty)?;
+                let is_empty = messages + self.waiting_dead_letters(id) == 0 && self.held_for(id).next().is_none();
+                ensure(!if_empty || is_empty, RoutingError::NotEmpty)?;
                 ensure(!if_unused || consumers == 0, RoutingError::InUse)?;
                 self.delete_queue(id);
             }

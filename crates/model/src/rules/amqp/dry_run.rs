@@ -148,7 +148,9 @@ impl Model {
         route.logs.iter().try_for_each(|id| budget.claim_in(self, &caller, *id, message.cost()))?;
         let mut skipped = Vec::new();
         for id in &route.recipients {
-            if let Err(exceeded) = budget.claim_in(self, &caller, *id, message.cost()) {
+            if !route.rejecting.contains(id) && budget.is_hoarding(self, *id, message.cost()) {
+                skipped.push(*id);
+            } else if let Err(exceeded) = budget.claim_in(self, &caller, *id, message.cost()) {
                 let is_of_user = matches!(exceeded.scope, LimitScope::User | LimitScope::Owner);
                 ensure(is_of_user && !route.rejecting.contains(id), exceeded)?;
                 skipped.push(*id);

@@ -7,7 +7,7 @@ use restante_proto::limits::{
 };
 use restante_proto::queue::QueueSetting;
 use restante_proto::routing::{AppliedPolicy, NamePattern, Policy, PolicySubject, RoutingError};
-use restante_proto::{ErrorCode, Id, Name, Offset};
+use restante_proto::{ErrorCode, Id, Name, Offset, Time};
 
 use super::declarations::changed_settings_of;
 use crate::rules::destinations::capacity::longer;
@@ -26,12 +26,17 @@ impl Destination {
     }
 
     /// The messages that the queue holds keep their TTL if a policy has just shortened it. Of several earlier TTLs, they get the longest.
-    fn spared_after_policy(&self, old_ms: Option<u64>) -> Option<(Offset, Option<u64>)> {
-        let (first, _) = self.messages.first()?;
-        let earlier = self.queue.spared.filter(|(up_to, _)| first <= up_to);
+    fn spared_after_policy(
+        &self,
+        old_ms: Option<u64>,
+        has_held: bool,
+        now: Time,
+    ) -> Option<(Offset, Option<u64>, Time)> {
+        let first = if has_held { Offset(0) } else { *self.messages.first()?.0 };
+        let earlier = self.queue.spared.filter(|(up_to, ..)| first <= *up_to);
         let is_shorter = self.queue.settings.ttl_ms.is_some_and(|new_ms| old_ms.is_none_or(|old_ms| new_ms < old_ms));
         if is_shorter {
-            Some((self.end, earlier.map_or(old_ms, |(_, own_ms)| longer(own_ms, old_ms))))
+            Some((self.end, earlier.map_or(old_ms, |(_, own_ms, _)| longer(own_ms, old_ms)), now))
         } else {
             earlier
         }
@@ -129,7 +134,10 @@ impl Model {
         let old = queue.settings.clone();
         queue.policy = policy;
         changes.into_iter().for_each(|change| queue.settings.set(change).expect("a policy has valid settings"));
-        let spared = self.destinations[&id].spared_after_policy(old.ttl_ms).filter(|_| !self.is_before_0_5());
+        let has_held = self.held_for(id).next().is_some();
+        let spared = self.destinations[&id]
+            .spared_after_policy(old.ttl_ms, has_held, self.now.elapsed)
+            .filter(|_| !self.is_before_0_5());
         self.apply_queue_settings(id, &old);
         self.destinations[&id].queue.spared = spared;
         self.entry.to_review.insert(id);

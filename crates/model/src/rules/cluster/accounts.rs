@@ -45,8 +45,17 @@ impl Budget {
     /// What a destination holds with its dead letters, and may hold. It has a share of its own if its owner has none, for
     /// callers who have one.
     fn share_of_destination(&self, model: &Model, caller: &Owner, id: Id) -> Option<(u64, u64)> {
-        let destination = &model.destinations[&id];
-        self.share(model, caller).filter(|_| self.share(model, &destination.account).is_none())?;
+        self.share(model, caller).and_then(|_| self.own_share(model, id))
+    }
+
+    /// Whether a subscriber that may miss messages is past the share that it has for every caller, and holds over a sixteenth.
+    pub(in crate::rules) fn is_hoarding(&self, model: &Model, id: Id, bytes: u64) -> bool {
+        let held = self.own_share(model, id).zip(self.limit()).filter(|_| !model.is_before_0_5());
+        held.is_some_and(|((own, share), limit)| own > limit / 16 && own + bytes > share)
+    }
+
+    fn own_share(&self, model: &Model, id: Id) -> Option<(u64, u64)> {
+        let destination = Some(&model.destinations[&id]).filter(|it| self.share(model, &it.account).is_none())?;
         let dead_letters = model.queue(destination.namespace, &model.dead_letter_queue(destination)).ok();
         let dead_letters = dead_letters.filter(|it| it.id != id && destination.role != Role::Topic);
         let own = model.destination_bytes(id) + dead_letters.map_or(0, |it| model.destination_bytes(it.id));

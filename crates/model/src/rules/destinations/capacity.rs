@@ -64,7 +64,7 @@ impl Destination {
     /// policy shortened it, and the oldest one with the current TTL.
     pub(in crate::rules) fn age_deadlines(&self) -> Vec<(Offset, Time)> {
         let max_age_ms = self.queue.settings.ttl_ms.or(self.topic.retention.max_age_ms);
-        let (up_to, own_ms) = self.queue.spared.unwrap_or_default();
+        let (up_to, own_ms, _) = self.queue.spared.unwrap_or_default();
         let parts =
             [(Offset(0)..=up_to, longer(own_ms, max_age_ms)), (Offset(up_to.0 + 1)..=Offset(u64::MAX), max_age_ms)];
         let deadlines = parts.into_iter().filter_map(|(offsets, age_ms)| {

@@ -26,9 +26,10 @@ impl Model {
         if self.is_before_0_5() || self.destinations[&id].bridge.is_some() {
             return;
         }
+        let has_held = self.held_for(id).next().is_some();
         let of = &mut self.destinations[&id];
         of.missed += 1;
-        if of.has_unseen_end() {
+        if !has_held && of.has_unseen_end() {
             let end = of.end;
             of.messages[&end].history.missed += std::mem::take(&mut of.missed);
         }

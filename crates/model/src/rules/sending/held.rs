@@ -80,7 +80,17 @@ impl Model {
                         .put((log, number), HeldCopy { stored: stored.clone(), route: HeldRoute::Released, is_purged });
                     self.free_capacity(id, load);
                     self.held_copies.take(&(log, number));
-                    self.append_routed(id, stored, Arrival::Resumed);
+                    let entered_at = stored.entered_at;
+                    let is_last = self.held_for(id).next().is_none();
+                    let offset = match is_last {
+                        true => self.append_routed(id, stored, Arrival::Resumed),
+                        false => self.append(id, stored, Arrival::Resumed),
+                    };
+                    if let Some((up_to, ..)) =
+                        self.destinations[&id].queue.spared.as_mut().filter(|(.., at)| entered_at <= *at)
+                    {
+                        *up_to = offset;
+                    }
                 }
             }
             self.issue_receipts();

@@ -366,10 +366,12 @@ impl Model {
         for (it, route) in routed {
             route.logs.iter().try_for_each(|id| budget.claim_in(self, caller, *id, it.stored.message.cost()))?;
             for id in route.recipients.clone() {
-                if let Err(exceeded) = budget.claim_in(self, caller, id, it.stored.message.cost()) {
-                    let is_of_user = matches!(exceeded.scope, LimitScope::User | LimitScope::Owner);
-                    let is_routed = it.is_publish() || matches!(it.to, Target::Exchange(_));
-                    ensure(is_of_user && is_routed && !route.rejecting.contains(&id), exceeded)?;
+                let may_skip =
+                    (it.is_publish() || matches!(it.to, Target::Exchange(_))) && !route.rejecting.contains(&id);
+                if may_skip && budget.is_hoarding(self, id, it.stored.message.cost()) {
+                    route.skip(id);
+                } else if let Err(exceeded) = budget.claim_in(self, caller, id, it.stored.message.cost()) {
+                    ensure(may_skip && matches!(exceeded.scope, LimitScope::User | LimitScope::Owner), exceeded)?;
                     route.skip(id);
                 }
             }

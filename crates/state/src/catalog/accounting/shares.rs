@@ -106,8 +106,13 @@ impl Budget {
     /// What the destination at `key` holds with its dead letters and may hold, if its owner has no share and `caller` has
     /// one. This keeps a user from filling the namespace through an administrator's queue.
     fn share_of_destination(&self, catalog: &Catalog, caller: Principal, key: u32) -> Option<(u64, u64)> {
+        self.share_of(catalog, caller).and_then(|_| self.own_share(catalog, key))
+    }
+
+    /// What the destination at `key` holds with its dead letters, and would have as a share, if its owner has none.
+    fn own_share(&self, catalog: &Catalog, key: u32) -> Option<(u64, u64)> {
         let destination = catalog.destinations.get(key);
-        if self.share_of(catalog, destination.account).is_some() || self.share_of(catalog, caller).is_none() {
+        if self.share_of(catalog, destination.account).is_some() {
             return None;
         }
         let dead_letters =
@@ -115,6 +120,14 @@ impl Budget {
         let dead_letters = dead_letters.filter(|it| *it != key && destination.role != Role::Topic);
         let own = dead_letters.into_iter().chain([key]).map(|it| catalog.destinations.get(it).accounted.bytes).sum();
         Some((own, share(self.limit()?.saturating_sub(self.used.saturating_sub(own)))))
+    }
+
+    /// Whether a subscriber that may miss messages would take more than its share with `bytes` more, although its owner has none.
+    /// Otherwise one absent reader would fill the storage, and stop every publisher. A small one is not the cause, and keeps its copy.
+    pub fn is_hoarding(&self, catalog: &Catalog, key: u32, bytes: u64) -> bool {
+        let floor = self.limit().unwrap_or(u64::MAX) / 16;
+        catalog.rules().keeps_routed_copies()
+            && self.own_share(catalog, key).is_some_and(|(own, limit)| own > floor && own.saturating_add(bytes) > limit)
     }
 
     /// Claims `bytes` in the destination at `key`, in a command of `caller`.

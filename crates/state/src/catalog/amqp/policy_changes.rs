@@ -1,6 +1,7 @@
 //! Changes the policies of a namespace, and finds what they mean for a queue.
 
 use restante_proto::NamespaceId;
+use restante_proto::Time;
 use restante_proto::queue::QueueSetting;
 use restante_proto::routing::{AppliedPolicy, PolicySubject};
 
@@ -52,15 +53,23 @@ impl Destination {
 
     /// Returns which stored messages keep their current TTL if a policy sets the queue's TTL to `new_ttl_ms`. Only one earlier TTL
     /// is recorded, so after several changes all of those messages get the longest.
-    pub fn spared_from(&self, new_ttl_ms: Option<u64>) -> Option<Spared> {
+    pub fn spared_from(&self, new_ttl_ms: Option<u64>, now: Time) -> Option<Spared> {
         let queue = self.queue()?;
         let old_ttl_ms = queue.settings.ttl_ms;
-        let earlier = queue.spared.filter(|spared| spared.up_to > self.inbox.log.floor());
-        if self.inbox.backlog() == 0 || longer_ttl(old_ttl_ms, new_ttl_ms) == new_ttl_ms {
+        let has_held = self.held_bytes() > 0;
+        let earlier = queue.spared.filter(|spared| has_held || spared.up_to > self.inbox.log.floor());
+        if (self.inbox.backlog() == 0 && !has_held) || longer_ttl(old_ttl_ms, new_ttl_ms) == new_ttl_ms {
             return earlier;
         }
         let ttl_ms = earlier.map_or(old_ttl_ms, |spared| longer_ttl(spared.ttl_ms, old_ttl_ms));
-        Some(Spared { up_to: self.inbox.end(), ttl_ms })
+        Some(Spared { up_to: self.inbox.end(), ttl_ms, at: now })
+    }
+
+    /// Spares the copy that was released to `offset`, if it was held when a policy shortened the TTL. The spared messages are one
+    /// range, so those that have entered in between are spared too.
+    pub fn spare_released(&mut self, offset: u64, held_since: Time) {
+        let spared = self.details.as_mut().and_then(|details| details.queue.as_mut()?.spared.as_mut());
+        spared.into_iter().filter(|spared| held_since <= spared.at).for_each(|spared| spared.up_to = offset);
     }
 
     /// The policy that the queue has under `policies`, and for an undeclared queue the settings that this changes.

@@ -274,8 +274,8 @@ impl Route {
         self.recipients.iter().filter(|key| self.held.is_empty() || !self.held.contains(key))
     }
 
-    /// Claims `cost` bytes of storage for each copy, in a command of `caller`. With `may_skip`, a recipient whose owner has used its
-    /// share is skipped, unless it rejects publishes.
+    /// Claims `cost` bytes of storage for each copy, in a command of `caller`. With `may_skip`, a recipient that has used its
+    /// share, or whose owner has, is skipped, unless it rejects publishes.
     pub fn claim(
         &mut self,
         catalog: &Catalog,
@@ -286,13 +286,14 @@ impl Route {
     ) -> Result<(), ShareExceeded> {
         self.logs.iter().try_for_each(|key| budget.claim_in(catalog, caller, *key, cost))?;
         for key in std::mem::take(&mut self.recipients) {
+            let may_skip = may_skip && !self.rejecting.contains(&key);
+            if may_skip && budget.is_hoarding(catalog, key, cost) {
+                self.skip(key);
+                continue;
+            }
             match budget.claim_in(catalog, caller, key, cost) {
                 Ok(()) => self.recipients.push(key),
-                Err(ShareExceeded { scope: LimitScope::User | LimitScope::Owner, .. })
-                    if may_skip && !self.rejecting.contains(&key) =>
-                {
-                    self.skip(key)
-                }
+                Err(ShareExceeded { scope: LimitScope::User | LimitScope::Owner, .. }) if may_skip => self.skip(key),
                 Err(exceeded) => return Err(exceeded),
             }
         }
