@@ -30,7 +30,7 @@ fn membership() -> Membership {
     };
     let quotas = restante_proto::Quotas { offline_session_bytes: 64 << 20, ..Default::default() };
     let settings = restante_proto::wire::peer::InitialSettings { quotas, ..Default::default() };
-    let initial_member = |name, port| member(name, port, Some(settings));
+    let initial_member = |name, port| member(name, port, Some(Box::new(settings)));
     let nodes = BTreeMap::from([
         (1, initial_member("a", 8080)),
         (2, initial_member("b", 8081)),
