@@ -51,7 +51,7 @@ impl WaitingAcks {
         self.report = self.report.or(outcomes.map(|outcomes| (now + REPORT_INTERVAL, outcomes)));
     }
 
-    /// Prepares an announcement for the publishes `up_to` a sequence, unless one is under way or there is nothing new.
+    /// Prepares an announcement for the publishes `up_to` a sequence, unless one is in flight or there is nothing new.
     /// `take_acks` returns the acks that are in no announcement yet.
     pub fn announce(&mut self, up_to: u64, take_acks: impl FnOnce() -> Vec<(ConsumerId, Tags)>) {
         if self.phase != Phase::Idle {

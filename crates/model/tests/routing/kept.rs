@@ -96,7 +96,7 @@ fn held_copies_are_released_in_order_before_later_ones() {
 
     log.enable("guest");
     publish(&mut log, sender, &["later"]);
-    assert!(log.payloads("own").len() < 9, "the release must still be under way");
+    assert!(log.payloads("own").len() < 9, "the release must still be unfinished");
     log.restart();
     log.wait(0);
     payloads.push("later");

@@ -1,4 +1,4 @@
-//! Chooses the offline session that ends to make room, so that abandoned sessions cannot use up a quota for good.
+//! Chooses the offline session that ends to make room, so that abandoned sessions cannot use up a quota permanently.
 
 use restante_proto::Time;
 use restante_proto::limits::usage::{Resource, share};

@@ -31,7 +31,7 @@ impl Catalog {
         Some(&self.accounts.get(owner)?.record.actor).filter(|actor| !self.has_expired_login(actor))
     }
 
-    /// Whether a user is disabled or its JWT has expired. Neither takes a permission away for good, so its routes hold their copies.
+    /// Whether a user is disabled or its JWT has expired. Neither revokes a permission, so its routes hold their copies.
     pub(in crate::catalog) fn is_dormant(&self, actor: &Actor) -> bool {
         let Some(subject) = actor.subject.as_ref().filter(|_| self.rules().keeps_routed_copies()) else { return false };
         let is_disabled = || self.access.user(subject.namespace, &subject.name).is_some_and(|user| user.disabled);
