@@ -58,7 +58,7 @@ pub(super) fn delivery(delivery: &client::Delivery) -> Delivery {
         sequence,
         timestamp: delivery.timestamp.into(),
         redelivered,
-        content_bytes: if receipt.is_some() { 0 } else { content_bytes as u32 },
+        content_bytes: if receipt.is_some() && delivery.headers.is_empty() { 0 } else { content_bytes as u32 },
         topic: delivery.topic.clone(),
         receipt,
         ttl_ms: delivery.ttl.map(|ttl| ttl.as_millis() as u64),
